@@ -8,46 +8,72 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 MAX_DEFAULT_ACTORS = 16
-"""Up to this many processes (or memories) get one actor each. Beyond that, they are grouped into this many actors."""
+"""Up to this many processes (or memories) get one actor each. More form this many blocks, or one for each node."""
+MIN_DEFAULT_GROUP = 8
+"""A smaller group would not keep a core busy."""
+
+
+class Group(NamedTuple):
+    """The processes or the memories of one actor, in ascending order, and the index of its node."""
+
+    members: list[int]
+    machine: int
 
 
 @dataclass(frozen=True)
 class Placement:
     """The assignment of a run's processes and memories to actors and nodes.
 
-    Process actors and memory actors are each spread round-robin over all nodes, so that the loss of one node takes as
-    few of them as possible.
+    Blocks of consecutive processes, and of memories, are spread round-robin over all nodes, so that the loss of one
+    node takes as few of them as possible. A party's node does not depend on the cores, so both engines agree on it.
 
     Attributes:
-        processes: the process ids of each process actor.
-        memories: the memory ids of each memory actor.
+        processes: the process ids of each block.
+        memories: the memory ids of each block.
         machines: the number of nodes.
+        is_fixed: whether each block must be one actor.
     """
 
     processes: Sequence[Sequence[int]]
     memories: Sequence[Sequence[int]]
     machines: int
+    is_fixed: bool
 
     @classmethod
     def of(cls, processes: int, memories: int, machines: int, per_actor: int | None, *, graph: bool) -> Placement:
-        """Group the processes and the memories into actors.
+        """Group the processes and the memories into blocks.
 
         Args:
-            per_actor: the number of processes per actor. None uses groups as small as possible for at most 16 actors.
+            per_actor: the number of processes per actor. None leaves it to `actors`.
             graph: True on a shared-memory graph, where each process owns one memory and both are grouped alike.
         """
-        size = per_actor or -(-processes // MAX_DEFAULT_ACTORS)
+        blocks = max(MAX_DEFAULT_ACTORS, machines)
+        size = per_actor or -(-processes // blocks)
         return cls(
-            _actors(processes, size),
-            _actors(memories, size if graph else -(-memories // MAX_DEFAULT_ACTORS) or 1),
+            _blocks(processes, size),
+            _blocks(memories, size if graph else -(-memories // blocks) or 1),
             machines,
+            per_actor is not None,
         )
 
-    def machine(self, actor: int) -> int:
-        """Return the index of the node that hosts the process actor or memory actor with index ``actor``."""
-        return actor % self.machines
+    def actors(self, cores: Sequence[int]) -> tuple[list[Group], list[Group]]:
+        """Return the process actors and the memory actors, given the cores of each node."""
+        return self._group(self.processes, cores), self._group(self.memories, cores)
+
+    def _group(self, blocks: Sequence[Sequence[int]], cores: Sequence[int]) -> list[Group]:
+        if self.is_fixed or sum(map(len, blocks)) <= MAX_DEFAULT_ACTORS:
+            return [Group([*block], number % self.machines) for number, block in enumerate(blocks)]
+        groups = []
+        for machine in range(min(self.machines, len(blocks))):
+            members = [member for block in blocks[machine :: self.machines] for member in block]
+            # Links grow with the square of the actors, so even a large node gets a limited number.
+            actors = max(1, min(cores[machine], len(members) // MIN_DEFAULT_GROUP, MAX_DEFAULT_ACTORS))
+            size = -(-len(members) // actors)
+            groups += [Group(members[start : start + size], machine) for start in range(0, len(members), size)]
+        return sorted(groups)
 
     def parties(self) -> list[list[str]]:
         """Return the processes and memories on each node, as names such as "p0" and "m2"."""
@@ -62,5 +88,5 @@ class Placement:
         ]
 
 
-def _actors(count: int, size: int) -> list[range]:
+def _blocks(count: int, size: int) -> list[range]:
     return [range(start, min(start + size, count)) for start in range(0, count, size)]

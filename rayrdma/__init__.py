@@ -50,6 +50,7 @@ if TYPE_CHECKING:
         Byzantine,
         ClockSkew,
         Crash,
+        CrashSet,
         LostCompletion,
         MachineCrash,
         Partition,
@@ -93,7 +94,9 @@ _MODULES = {
     "clusters.topology": "Topology make_topology",
     "laboratory.experiment": "Experiment RunConfig ScalingConfig replay",
     "laboratory.faults.behaviour": "Behaviour Facade",
-    "laboratory.faults.plan": "After Byzantine ClockSkew Crash LostCompletion MachineCrash Partition Pause Restart",
+    "laboratory.faults.plan": (
+        "After Byzantine ClockSkew Crash CrashSet LostCompletion MachineCrash Partition Pause Restart"
+    ),
     "model.errors": "EnvironmentProblem ProtocolError RayrdmaError UsageError",
     "model.outcomes": "ACK NAK",
     "model.permissions": "Permission everyone exclusive_write_to_caller exclusive_writer static",
@@ -119,6 +122,7 @@ __all__ = [
     "ClockSkew",
     "Counter",
     "Crash",
+    "CrashSet",
     "DeadLetter",
     "Dict",
     "Election",

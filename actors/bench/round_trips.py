@@ -56,8 +56,7 @@ class EchoServer:
     """The server actor, which responds to every kind of round trip that `TimedCaller` measures."""
 
     def __init__(self, folder: str) -> None:
-        self._inbox = Inbox(f"ipc://{folder}/answerer", 2)
-        self._inbox.start(0)
+        self._inbox = Inbox(f"ipc://{folder}/answerer")
         self._outbox = Outbox(1, {0: f"ipc://{folder}/asker"})
         regions = as_bytes([Region("plain", 1, everyone(1), of=Plain)])
         self._service = MemoryService(
@@ -100,7 +99,7 @@ class EchoServer:
             if envelope is None:
                 self._inbox.wait(1)
             else:
-                self._outbox.send(0, 0, 0, Ping(FRAME))
+                self._outbox.offer(0, Ping(FRAME))
                 count -= 1
 
 
@@ -108,8 +107,7 @@ class TimedCaller:
     """The client actor, which starts the round trips and times them."""
 
     def __init__(self, folder: str) -> None:
-        self._inbox = Inbox(f"ipc://{folder}/asker", 2)
-        self._inbox.start(0)
+        self._inbox = Inbox(f"ipc://{folder}/asker")
         self._outbox = Outbox(0, {1: f"ipc://{folder}/answerer"})
         self._region = Region("plain", 1, everyone(1), of=Plain)
 
@@ -158,7 +156,7 @@ class TimedCaller:
         messages, calls = [], []
         for _ in range(samples):
             start = time.perf_counter_ns()
-            self._outbox.send(1, 0, 0, Ping(FRAME))
+            self._outbox.offer(1, Ping(FRAME))
             while self._inbox.receive() is None:
                 self._inbox.wait(1)
             messages.append(time.perf_counter_ns() - start)

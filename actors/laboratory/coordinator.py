@@ -5,7 +5,7 @@ An experiment starts on Ray in these steps:
 1. `Coordinator.start` serializes the scenario into a `Wiring`, which every actor receives.
 2. The coordinator actor creates the process and memory actors (`Participants`), each on its assigned node.
 3. Each memory opens its transport: shared memory, an RDMA device, or Ray channels.
-4. Each process connects to the memories and to the other processes, and starts its heartbeats.
+4. Each process actor connects to the memories and to the other actors, and starts its heartbeats.
 5. `run_round` runs one protocol instance on every process, while the `FaultInjector` injects the planned faults.
 
 A *process* is a participant in the protocol, and a *memory* is a set of registers that processes access remotely. An
@@ -15,7 +15,7 @@ A *process* is a participant in the protocol, and a *memory* is a set of registe
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Any
 
@@ -31,8 +31,14 @@ from rayrdma.clusters.needs import Needs
 from rayrdma.laboratory.checks.observation import Observation
 from rayrdma.laboratory.faults.plan import After, ClockSkew, Fault, LostCompletion
 from rayrdma.laboratory.inputs.scenario import Scenario
-from rayrdma.model.errors import ProtocolError, RayrdmaError, UsageError
+from rayrdma.model.errors import EnvironmentProblem, ProtocolError, RayrdmaError, UsageError
 from rayrdma.transports.links import CARRIER
+
+Activity = Callable[[str, int, int], object]
+"""A callback for what a run is doing, how many parts of that are done, and how many there are."""
+ACTIVITY_INTERVAL_S = 1.0
+MAX_REGION_CONNECTIONS = 2_000_000
+"""The limit on a run's (process, memory, region) triples, each of which takes one to two kilobytes."""
 
 
 class Coordinator:
@@ -47,8 +53,15 @@ class Coordinator:
     """
 
     def __init__(
-        self, scenario: Scenario, actor: Any, addresses: list[str], transports: dict[str, int], queue_pairs: int
+        self,
+        scenario: Scenario,
+        actor: Any,
+        addresses: list[str],
+        transports: dict[str, int],
+        queue_pairs: int,
+        show: Activity | None,
     ) -> None:
+        self._show = show
         self._scenario = scenario
         self._actor = actor
         self._round: ray.ObjectRef | None = None  # the round in flight, if any
@@ -60,9 +73,11 @@ class Coordinator:
 
     @classmethod
     @contextlib.contextmanager
-    def start(cls, scenario: Scenario) -> Iterator[Coordinator]:
+    def start(cls, scenario: Scenario, show: Activity | None = None) -> Iterator[Coordinator]:
         """Start the scenario's processes and memories on Ray, yield the coordinator, and always stop them on exit.
 
+        Args:
+            show: called about once a second while the set-up or a round lasts.
         Raises:
             EnvironmentProblem: Ray is unreachable, or the cluster lacks a resource that the scenario needs.
             UsageError: the scenario asks for a fault or a transport that this cluster cannot provide.
@@ -70,6 +85,7 @@ class Coordinator:
         for fault in scenario.faults:
             if isinstance(fault, LostCompletion | ClockSkew):
                 raise UsageError(f"fault {fault} is only supported in the simulator; use --engine sim")
+        _check_connections(scenario)
         wiring = Wiring.of(scenario)
         with ray_session(scenario.address):
             nodes = first_nodes(scenario.machines, scenario.needs)
@@ -82,8 +98,8 @@ class Coordinator:
             coordinator = None
             try:
                 with explain_lost_nodes(nodes, "the run began"):
-                    transports, queue_pairs = _get(actor.set_up.remote())
-                coordinator = cls(scenario, actor, addresses, transports, queue_pairs)
+                    transports, queue_pairs = _get(_follow(actor.set_up.remote(), actor, show), is_set_up=True)
+                coordinator = cls(scenario, actor, addresses, transports, queue_pairs, show)
                 yield coordinator
             finally:
                 with contextlib.suppress(RayActorError, RayTaskError, GetTimeoutError):
@@ -113,6 +129,11 @@ class Coordinator:
         faults: list[Fault] = _get(self._actor.never_struck.remote())
         return faults
 
+    def circumstances(self) -> list[str]:
+        """Return what, apart from the protocol, may have kept the last round from deciding."""
+        found: list[str] = _get(self._actor.circumstances.remote())
+        return found
+
     def run_round(self, instance: int) -> Observation:
         """Run one instance of the protocol on every live process and return the outcome.
 
@@ -126,7 +147,7 @@ class Coordinator:
     def reports(self, instance: int) -> list[InstanceReport]:
         """Run one instance as `run_round` does, but return each process's report instead of the combined outcome."""
         self._round = self._actor.run_round.remote(instance)
-        reports: list[InstanceReport] = _get(self._round)
+        reports: list[InstanceReport] = _get(_follow(self._round, self._actor, self._show))
         self._round = None
         return reports
 
@@ -146,12 +167,30 @@ def count_machines(address: str | None, needs: Needs) -> Iterator[int]:
         yield len(first_nodes(needs=needs))
 
 
-def _get(call: Any) -> Any:
+def _check_connections(scenario: Scenario) -> None:
+    """Raise UsageError if the set-up alone would exhaust a node's RAM."""
+    graph = scenario.graph
+    pairs = scenario.n * scenario.memories if graph is None else graph.n + sum(map(len, graph.neighbours))
+    if (count := pairs * len(scenario.regions())) > MAX_REGION_CONNECTIONS:
+        raise UsageError(
+            f"this run needs {count:,} connections from processes to regions, and the limit on Ray is "
+            f"{MAX_REGION_CONNECTIONS:,}; use fewer processes, or a sparser graph (--topology random-regular)"
+        )
+
+
+def _follow(call: Any, actor: Any, show: Activity | None) -> Any:
+    """Show the coordinator's activity until a call to it has finished, and return that call."""
+    while show is not None and not ray.wait([call], timeout=ACTIVITY_INTERVAL_S)[0]:
+        show(*_get(actor.activity.remote()))
+    return call
+
+
+def _get(call: Any, is_set_up: bool = False) -> Any:
     """Return the result of a call to the coordinator actor, and unwrap Ray's exceptions.
 
     Raises:
         RayrdmaError: the actor raised this error. It is re-raised without Ray's wrapper.
-        EnvironmentProblem: Ray lost the coordinator or another actor of the run.
+        EnvironmentProblem: Ray lost the coordinator or another actor of the run, or a node lacks a resource.
         ProtocolError: the protocol's code raised any other exception. The message summarizes it in one line.
     """
     try:
@@ -164,6 +203,12 @@ def _get(call: Any) -> Any:
             raise cause from None
         if isinstance(cause, RayError):
             raise ray_lost_error("an actor of the run", cause) from error
+        # No protocol code runs in the set-up, and its errors in a round arrive as ProtocolError.
+        if is_set_up or isinstance(cause, OSError | MemoryError):
+            raise EnvironmentProblem(
+                f"an actor of the run failed with {type(cause).__name__}: {' '.join(str(cause).split())}; "
+                "check its node's free RAM and `ulimit -n`"
+            ) from error
         raise ProtocolError(f"the protocol failed: {type(cause).__name__}: {cause}") from error
     except RayError as error:
         raise ray_lost_error("the run's coordinator", error) from error

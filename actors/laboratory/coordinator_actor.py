@@ -14,7 +14,7 @@ import os
 import tempfile
 import threading
 import time
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -24,18 +24,15 @@ from ray.exceptions import RayActorError
 
 from rayrdma.actors.laboratory.injector import FaultInjector
 from rayrdma.actors.laboratory.node_monitor import NodeMonitor
-from rayrdma.actors.laboratory.participants import Participant, Participants, get_setup_results
+from rayrdma.actors.laboratory.participants import Participants, get_setup_results
+from rayrdma.actors.laboratory.round_monitor import REPORT_GRACE_S, STATUS_INTERVAL_S, RoundMonitor
 from rayrdma.actors.laboratory.wiring import InstanceReport, Wiring
 from rayrdma.actors.process.sweeper import claim
 from rayrdma.actors.ray_support.cluster import Reaper
+from rayrdma.laboratory.faults.listing import list_parties
 from rayrdma.laboratory.faults.network import Network
-from rayrdma.laboratory.faults.plan import After, Fault, Restart
+from rayrdma.laboratory.faults.plan import After, Crash, Fault, Restart
 from rayrdma.transports import SHARED_MEMORY
-
-REPORT_GRACE_S = 5.0
-"""The extra time, after a round's timeout, that the coordinator waits for an actor's report."""
-REACHABILITY_POLL_S = 0.2
-"""Seconds between checks of whether the actors that have not reported yet are still reachable."""
 
 
 class CoordinatorHost:
@@ -56,7 +53,9 @@ class CoordinatorHost:
         self._participants = Participants(replace(wiring, folder=directory), nodes)
         self._node_monitor = NodeMonitor(nodes)
         self._injector: FaultInjector | None = None
-        self._started_at = 0.0
+        self._round: RoundMonitor | None = None
+        self._nodes = nodes
+        self._lasted_s = -1.0  # from the start of the first round to the end of the last
         self._restarted: set[Restart] = set()
 
     def set_up(self) -> tuple[dict[str, int], int]:
@@ -69,7 +68,6 @@ class CoordinatorHost:
         """
         connected = self._participants.set_up()
         self._injector = FaultInjector(self._participants, self._scenario.faults)
-        get_setup_results([party.actor.beat.remote() for party in self._participants.processes])
         threading.Thread(target=self._participants.watch, name="watch", daemon=True).start()
         self._node_monitor.watch()
         return connected
@@ -80,115 +78,52 @@ class CoordinatorHost:
         A process that has not reported by the timeout (for example after SIGSTOP) counts as undecided. Once all other
         processes are done, the coordinator does not wait for processes that are unreachable.
         """
-        if not self._started_at:
-            assert self._injector is not None
-            self._started_at = time.monotonic()
-            self._injector.begin()
+        assert self._injector is not None
+        timetable = self._injector.timetable
         self._reset_memories(instance)
-        began = time.perf_counter_ns()  # read once, so that all traces have the same time origin
-        reports: list[InstanceReport] = []
-        calls = {}
-        # Start p0 last: it is the initial leader, and the start-up of the others would slow it down.
-        for party in reversed(self._participants.processes):
-            if party.alive and self._node_monitor.is_unreachable(party.node):
-                reports += _unreachable_reports(party)
-            elif party.alive:
-                calls[party.actor.run_round.remote(instance, self._scenario.timeout, began)] = party
-        deadline = time.monotonic() + self._scenario.timeout + REPORT_GRACE_S
-        runs_after_deciding = self._scenario.protocol.goes_on
-        if runs_after_deciding:
-            self._await_settled(instance, list(calls.values()), deadline)
-        cut_off: set[int] = set()
-        while calls:
-            cut_off |= self._partitioned_processes(calls.values(), reports)
-            not_awaited = cut_off | self._restarted_processes()
-            if runs_after_deciding or all(
-                self._all_byzantine(party) or not_awaited.issuperset(party.members) for party in calls.values()
-            ):
-                # The round does not need a decision from the remaining processes, and they might run forever.
-                for party in calls.values():
-                    party.actor.end_round.remote(instance)
-            done, _ = ray.wait(list(calls), num_returns=1, timeout=self._wait_timeout(deadline))
-            for call in done:
-                party = calls.pop(call)
-                try:
-                    reports += ray.get(call)
-                except RayActorError:
-                    self._participants.mark_lost(party)
-            for call in [call for call, party in calls.items() if self._node_monitor.is_unreachable(party.node)]:
-                party = calls.pop(call)
-                party.actor.end_round.remote(instance)  # stops the round there if the node comes back
-                reports += _unreachable_reports(party)
-            if time.monotonic() > deadline:
-                reports += self._timeout_reports(list(calls.values()))
-                break
-        self._participants.dead_processes.update(report.process for report in reports if report.stopped)
-        self._restarted.update(fault for report in reports for fault in report.restarted)
-        return [
-            replace(report, absent="was cut off") if report.process in cut_off and not report.settled else report
-            for report in sorted(reports, key=lambda report: report.process)
-            if not report.stopped
-        ]
-
-    def _wait_timeout(self, deadline: float) -> float:
-        """Return the timeout for the next wait for actors, in seconds.
-
-        The timeout is the time until ``deadline``. If the run has partitions, restarts or other nodes, it is capped at
-        the polling interval: a partition, a restart or a lost node completes no Ray call, so the caller must poll for
-        it.
-        """
-        remaining = max(0.0, deadline - time.monotonic())
-        return (
-            min(remaining, REACHABILITY_POLL_S)
-            if self._network or self._node_monitor.has_other_nodes or self._restarts
-            else remaining
+        timetable.begin()
+        self._round = RoundMonitor(
+            self._scenario,
+            instance,
+            self._participants,
+            self._network,
+            lambda: timetable.elapsed_s,
+            self._node_monitor.is_unreachable,
         )
+        reports = self._round.run()
+        self._lasted_s = timetable.elapsed_s
+        self._restarted |= self._round.restarted
+        return reports
 
-    def _await_settled(self, instance: int, parties: Sequence[Participant], deadline: float) -> None:
-        """Wait until every reachable, non-Byzantine process has settled (has no work left), or until ``deadline``."""
-        settling = {party.actor.settled.remote(instance): party for party in parties if not self._all_byzantine(party)}
-        while settling and time.monotonic() < deadline:
-            done, _ = ray.wait(list(settling), num_returns=len(settling), timeout=self._wait_timeout(deadline))
-            settling = {
-                call: party
-                for call, party in settling.items()
-                if call not in done and not self._node_monitor.is_unreachable(party.node)
-            }
+    def activity(self) -> tuple[str, int, int]:
+        """Return what the run is doing, how many parts of that are done, and how many there are."""
+        if self._round is None:
+            return self._participants.activity
+        alive = set(range(self._scenario.n)) - self._participants.dead_processes - self._scenario.byzantine().keys()
+        return "waiting for processes", len(self._round.settled & alive), len(alive)
 
-    def _partitioned_processes(self, parties: Iterable[Participant], reports: Collection[InstanceReport]) -> set[int]:
-        """Return the processes in ``parties`` that a partition separates from every settled process."""
-        hears, now = self._network.hears, time.monotonic() - self._started_at
-        done = [f"p{report.process}" for report in reports if report.settled]
-        if not done or not self._network:
-            return set()
-        return {
-            process
+    def circumstances(self) -> list[str]:
+        """Return what, apart from the protocol, may have kept the last round from deciding."""
+        found = [text for number, node in enumerate(self._nodes) if (text := self._describe_losses(number, node))]
+        if self._round is not None and self._round.was_busy_at_timeout:
+            found.append("messages were still arriving at the timeout, so a longer --timeout may help")
+        return found
+
+    def _describe_losses(self, number: int, node: str) -> str:
+        """Name the members of a node's lost actors, unless the node has only had planned crashes of some of them."""
+        is_away = self._node_monitor.is_unreachable(node)
+        is_lost = {
+            f"{letter}{member}": is_away or not party.alive
+            for letter, parties in (("p", self._participants.processes), ("m", self._participants.memories))
             for party in parties
-            for process in party.members
-            if not any(hears(f"p{process}", other, now) and hears(other, f"p{process}", now) for other in done)
+            if party.node == node
+            for member in party.members
         }
-
-    def _restarted_processes(self) -> set[int]:
-        """Return the processes that have been restarted. A round can end without their decision."""
-        now = time.monotonic() - self._started_at
-        return {fault.process for fault in self._restarts if fault.at < now}
-
-    def _timeout_reports(self, parties: list[Participant]) -> list[InstanceReport]:
-        """Return placeholder reports for the processes of actors that did not report in time.
-
-        Each actor gets one second to say where its protocol code is stuck.
-        """
-        asked = [party.actor.place.remote() for party in parties]
-        answered, _ = ray.wait(asked, num_returns=len(asked), timeout=1) if asked else ([], [])
-        places = [ray.get(call) if call in answered else None for call in asked]
-        return [
-            InstanceReport.silent(process, place)
-            for party, place in zip(parties, places, strict=True)
-            for process in party.members
-        ]
-
-    def _all_byzantine(self, party: Participant) -> bool:
-        return self._scenario.byzantine().keys() >= set(party.members)
+        lost = [name for name in is_lost if is_lost[name]]
+        planned = {fault.party for fault in self._scenario.faults if isinstance(fault, Crash)}
+        if not lost or (planned.issuperset(lost) and len(lost) < len(is_lost)):
+            return ""
+        return f"node{number} has lost {list_parties(lost)}"
 
     def _reset_memories(self, instance: int) -> None:
         """Reset every live memory for a new instance. Treat a memory that does not respond in time as crashed.
@@ -197,11 +132,11 @@ class CoordinatorHost:
         back and has received the reset.
         """
         calls = {party.actor.reset.remote(instance): party for party in self._participants.memories if party.alive}
-        deadline = time.monotonic() + self._scenario.timeout
+        deadline = time.monotonic() + self._scenario.timeout + REPORT_GRACE_S
         while calls := {
             call: party for call, party in calls.items() if not self._node_monitor.is_unreachable(party.node)
         }:
-            done, _ = ray.wait(list(calls), num_returns=len(calls), timeout=self._wait_timeout(deadline))
+            done, _ = ray.wait(list(calls), num_returns=len(calls), timeout=STATUS_INTERVAL_S)
             for call in done:
                 party = calls.pop(call)
                 try:
@@ -229,22 +164,17 @@ class CoordinatorHost:
         """Return the planned faults that have not occurred yet."""
         assert self._injector is not None
         restarts = [fault for fault in self._restarts if fault not in self._restarted]
-        lasted = time.monotonic() - self._started_at if self._started_at else -1
-        cuts = [cut for cut in self._network.partitions if cut.at > lasted]
-        return [*self._injector.never_struck(), *restarts, *cuts]
+        cuts = [cut for cut in self._network.partitions if cut.at > self._lasted_s]
+        return [*self._injector.never_struck(self._lasted_s), *restarts, *cuts]
 
     def close(self) -> None:
         """Stop all actors of the run and remove its files."""
         if self._injector is not None:
-            self._injector.close()
+            self._injector.timetable.close()
         self._node_monitor.close()
         self._participants.close(self._node_monitor.is_unreachable)
         self._reaper.close()
         os.close(self._claim)
-
-
-def _unreachable_reports(party: Participant) -> list[InstanceReport]:
-    return [InstanceReport.silent(process, None, "is on a machine that does not answer") for process in party.members]
 
 
 CoordinatorActor: Any = ray.remote(num_cpus=0, max_restarts=0, max_task_retries=0, max_concurrency=4)(CoordinatorHost)

@@ -15,9 +15,8 @@ import threading
 import time
 from pathlib import Path
 
-from rayrdma.actors.laboratory.loop import ProcessLoop
-from rayrdma.actors.laboratory.memory_connections import connect_to_segments
-from rayrdma.actors.laboratory.wiring import Wiring
+from rayrdma.actors.laboratory.host.process_group import ProcessGroup
+from rayrdma.actors.laboratory.wiring import Peer, Wiring
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.protocol import Protocol
@@ -76,7 +75,7 @@ class GroupRun:
                 memory.unlink(missing_ok=True)
         return decision
 
-    def _participate(self, loop: ProcessLoop, timeout: float) -> Value:
+    def _participate(self, loop: ProcessGroup, timeout: float) -> Value:
         threading.Thread(target=self._run, args=(loop, timeout), name=self._protocol.name, daemon=True).start()
         loop.settled(INSTANCE)
         report = loop.report(self._rank)
@@ -84,7 +83,7 @@ class GroupRun:
             raise self._timeout_error(report.waiting_for)
         return report.value
 
-    def _run(self, loop: ProcessLoop, timeout: float) -> None:
+    def _run(self, loop: ProcessGroup, timeout: float) -> None:
         """Run the protocol on a background thread, then close ``loop``.
 
         Some protocols keep running after they decide in order to help the other members. ``timeout`` limits how long.
@@ -109,33 +108,33 @@ class GroupRun:
             return
         new = Path(tempfile.mkdtemp(dir=self._folder.parent))
         for memory in range(self._memories):
-            for index, regions in enumerate(wiring.parts_of(memory).values()):
-                Segment.create(new / f"m{memory}-{index}", self._n, regions, INSTANCE * (1 - index)).close()
+            path = new / Path(wiring.segment_path(memory)).name
+            Segment.create(path, self._n, wiring.scenario.regions(), INSTANCE).close()
         try:
             new.rename(self._folder)
         except OSError:
             shutil.rmtree(new)
 
-    def _connect_loop(self, wiring: Wiring, deadline: float) -> ProcessLoop:
+    def _connect_loop(self, wiring: Wiring, deadline: float) -> ProcessGroup:
         """Return the event loop for this member, connected to the memories and to the other members.
 
         For a Byzantine protocol, first wait until every member has published its public key.
         """
-        loop = ProcessLoop(wiring, [self._rank], "")
-        files = [sorted(self._folder.glob(f"m{memory}-*")) for memory in range(self._memories)]
-        loop.set_connections(self._rank, [connect_to_segments(self._rank, *each, wiring) for each in enumerate(files)])
-        self._publish("key", loop.listens()["keys"][self._rank])
+        loop = ProcessGroup(wiring, [self._rank], "")
+        loop.awaits_return = False  # `decide` returns at the decision, whatever the protocol does afterwards
+        for memory in range(self._memories):
+            loop.connections.add_segment(memory, wiring.segment_path(memory))
+        self._publish("key", loop.as_peer().keys[self._rank])
         while len(keys := self._published("key")) < self._n and self._protocol.byzantine:
             if time.monotonic() > deadline:
                 raise self._timeout_error(f"{self._n - len(keys)} of {self._n} processes, which have not started")
             time.sleep(FILE_POLL_INTERVAL_S)
-        everybody = range(self._n)
-        loop.connect_peers(
-            {process: wiring.inbox_endpoint(process, "messages", "") for process in everybody},
-            {process: wiring.inbox_endpoint(process, "beats", "") for process in everybody},
-            {int(key.stem): key.read_bytes() for key in keys},
-            {},
-        )
+        public = {int(key.stem): key.read_bytes() for key in keys}
+        peers = []
+        for rank in range(self._n):
+            addresses = {purpose: wiring.inbox_endpoint(rank, purpose, "") for purpose in wiring.purposes}
+            peers.append(Peer([rank], addresses, {rank: public[rank]} if rank in public else {}))
+        loop.connect_peers(peers, {})  # this does not wait for the links, because a member may never take part
         loop.beat()
         return loop
 

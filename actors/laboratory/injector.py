@@ -3,95 +3,66 @@
 from __future__ import annotations
 
 import signal
-import threading
-import time
-from collections.abc import Callable, Iterable, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 
 import ray
 from ray.exceptions import RayActorError
 
-from rayrdma.actors.laboratory.participants import Participants, get_setup_results
+from rayrdma.actors.laboratory.participants import Participant, Participants
+from rayrdma.actors.laboratory.timetable import TimedAction, Timetable
 from rayrdma.laboratory.faults.plan import After, Crash, Fault, Pause
-from rayrdma.model.errors import UsageError
 
 
 class FaultInjector:
-    """Crashes and pauses the processes and memories of a run at the planned times.
+    """Kills and stops the actors of a run at the planned times, and crashes its memories.
 
-    A crash that is planned after a number of operations is not timed here: the process or memory counts its operations
-    and crashes itself. The injector only sends that plan to the memories.
+    A party counts its own operations, and an actor with several processes stops them itself: see
+    `rayrdma.actors.laboratory.host.faults`.
 
-    Raises:
-        UsageError: a pause is planned for a process that shares its actor with other processes.
+    Attributes:
+        timetable: the timed faults, and the clock of the run.
     """
 
-    def __init__(self, parties: Participants, faults: Iterable[Fault]) -> None:
-        self._participants = parties
+    def __init__(self, participants: Participants, faults: Iterable[Fault]) -> None:
+        self._participants = participants
         self._faults = [fault for fault in faults if isinstance(fault, Crash | Pause)]
-        self._started_at = 0.0
-        self._closed = threading.Event()
+        self.timetable = Timetable([*self._crashes(), *self._pauses()])
+
+    def _crashes(self) -> Iterator[TimedAction]:
+        """Yield one action for all the members of an actor that crash at the same time."""
+        participants = self._participants
+        together: dict[tuple[float, Callable[..., None], Participant], list[int]] = defaultdict(list)
         for fault in self._faults:
-            if isinstance(fault, Pause) and len(parties.process(fault.process).members) > 1:
-                raise UsageError(
-                    f"fault {fault}: process {fault.process} shares its actor with others, which would be paused "
-                    "too; use --processes-per-actor 1"
-                )
-            if isinstance(fault, Crash) and fault.memory is not None and isinstance(fault.at, After):
-                get_setup_results([parties.memory(fault.memory).actor.crash_after.remote(fault.memory, fault.at)])
+            if isinstance(fault, Pause) or isinstance(fault.at, After):
+                continue
+            if fault.process is not None:
+                together[fault.at, participants.crash_processes, participants.process(fault.process)] += [fault.process]
+            elif fault.memory is not None:
+                together[fault.at, participants.crash_memories, participants.memory(fault.memory)] += [fault.memory]
+        for (at, crash, party), numbers in together.items():
+            yield at, partial(crash, party, numbers)
 
-    def begin(self) -> None:
-        """Start the run's clock: inject the faults planned for time 0 now, and the later ones from a thread."""
-        self._started_at = time.monotonic()
-        timed: list[tuple[float, Callable[[], None]]] = []
+    def _pauses(self) -> Iterator[TimedAction]:
         for fault in self._faults:
-            if isinstance(fault, Pause):
-                timed += [
-                    (fault.at, self._signal(fault, signal.SIGSTOP)),
-                    (fault.until, self._signal(fault, signal.SIGCONT)),
-                ]
-            elif not isinstance(fault.at, After):
-                timed.append((fault.at, self._crash(fault)))
-        timed.sort(key=lambda entry: entry[0])
-        while timed and timed[0][0] == 0:
-            timed.pop(0)[1]()
-        if timed:
-            threading.Thread(target=self._run, args=(timed,), name="faults", daemon=True).start()
+            if isinstance(fault, Pause) and len((party := self._participants.process(fault.process)).members) == 1:
+                yield fault.at, partial(self._participants.signal, party, signal.SIGSTOP)
+                yield fault.until, partial(self._participants.signal, party, signal.SIGCONT)
 
-    def _run(self, timed: Sequence[tuple[float, Callable[[], None]]]) -> None:
-        for at, act in timed:
-            if self._closed.wait(max(0.0, self._started_at + at - time.monotonic())):
-                return
-            act()
+    def never_struck(self, lasted_s: float) -> list[Crash | Pause]:
+        """Return the planned crashes and pauses that had not occurred when the last round ended, after ``lasted_s``."""
+        counted = [fault.memory for fault in self._faults if isinstance(fault, Crash) and isinstance(fault.at, After)]
+        # A memory that counts its operations crashes itself, so ask its actor whether it has.
+        for party in {self._participants.memory(memory) for memory in counted if memory is not None}:
+            try:
+                self._participants.dead_memories |= ray.get(party.actor.crashed.remote())
+            except RayActorError:
+                self._participants.mark_lost(party)
+        return [fault for fault in self._faults if not self._has_occurred(fault, lasted_s)]
 
-    def _signal(self, pause: Pause, number: signal.Signals) -> Callable[[], None]:
-        return lambda: self._participants.signal(self._participants.process(pause.process), number)
-
-    def _crash(self, fault: Crash) -> Callable[[], None]:
-        if fault.process is not None:
-            process = fault.process
-            return lambda: self._participants.crash_process(process)
-        assert fault.memory is not None
-        memory = fault.memory
-        return lambda: self._participants.crash_memory(memory)
-
-    def never_struck(self) -> list[Crash | Pause]:
-        """Return the planned crashes and pauses that have not occurred yet."""
-        # A memory that counts its operations kills itself, so probe its actor to find out whether it has.
-        for fault in self._faults:
-            if isinstance(fault, Crash) and fault.memory is not None and isinstance(fault.at, After):
-                party = self._participants.memory(fault.memory)
-                try:
-                    if fault.memory not in self._participants.dead_memories:
-                        ray.get(party.actor.whereabouts.remote())
-                except RayActorError:
-                    self._participants.mark_lost(party)
-        return [fault for fault in self._faults if not self._has_occurred(fault)]
-
-    def _has_occurred(self, fault: Crash | Pause) -> bool:
-        if isinstance(fault, Pause):
-            return 0 < self._started_at <= time.monotonic() - fault.at
-        return fault.process in self._participants.dead_processes or fault.memory in self._participants.dead_memories
-
-    def close(self) -> None:
-        """Cancel the faults that have not been injected yet."""
-        self._closed.set()
+    def _has_occurred(self, fault: Crash | Pause, lasted_s: float) -> bool:
+        if isinstance(fault, Crash) and isinstance(fault.at, After):
+            participants = self._participants
+            return fault.process in participants.dead_processes or fault.memory in participants.dead_memories
+        return not isinstance(fault.at, After) and fault.at <= lasted_s

@@ -4,10 +4,6 @@ A *memory* is a set of registers that the protocol's processes access remotely, 
 the shm transport, processes access the segments directly, and the actor only creates, resets and closes them. It takes
 no step when a process reads or writes, as the model requires. With Ray channels, only the actor maps the segments, and
 it executes the operations that processes send to it.
-
-The memory with id k has two *parts*. Part k holds the protocol's regions and is reset for every *instance* (run of the
-protocol). Part -1 - k holds the heartbeats and is never reset. On a shared-memory graph there is no second part,
-because heartbeats are sent as messages.
 """
 
 from __future__ import annotations
@@ -15,33 +11,40 @@ from __future__ import annotations
 import os
 import tempfile
 import threading
-from collections.abc import Mapping, Sequence
-from functools import partial
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
 import ray
 
 from rayrdma.actors.laboratory.devices import shared_device
+from rayrdma.actors.laboratory.memory_layout import MemoryLayout
+from rayrdma.actors.laboratory.open_files import reserve_files
 from rayrdma.actors.laboratory.participant_actor import ParticipantHost
 from rayrdma.actors.laboratory.wiring import Wiring
 from rayrdma.actors.process.live_process import CrashCountdown, kill_this_process
-from rayrdma.actors.process.omega import HEARTBEAT_PERIOD_S
 from rayrdma.actors.replicated.common import background_failures
-from rayrdma.laboratory.faults.plan import After
+from rayrdma.laboratory.faults.plan import After, Crash
+from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.operations import OPERATION_NAMES
 from rayrdma.model.regions import Region
 from rayrdma.transports.connection import Connection
+from rayrdma.transports.multiplex import BatchService, max_batch_bytes
 from rayrdma.transports.ray_channel import ChannelServer, make_channel, unlink_semaphores
 from rayrdma.transports.service import MemoryService, as_bytes
+from rayrdma.transports.shared_space import space_in
 from rayrdma.transports.shm import Segment, ShmConnection
+from rayrdma.transports.shm.layout import buffer_bytes
 from rayrdma.transports.tcp import TcpServer
-from rayrdma.transports.wire_format import FrameRequest, frame_bytes
+from rayrdma.transports.wire_format import FrameRequest
 
 if TYPE_CHECKING:
     from rayrdma.transports.verbs.agent import VerbsMemory
     from rayrdma.transports.verbs.connection import VerbsConnection
     from rayrdma.transports.verbs.lines import Port
 
+FILES_PER_AGENT = 3
 ALL_INSTANCES = 2**63 - 1
 """The highest instance number. Passing it to `Segment.crash` marks a memory as crashed in every instance."""
 
@@ -67,65 +70,85 @@ class MemoryHost(ParticipantHost):
 
     def __init__(self, wiring: Wiring, numbers: list[int]) -> None:
         self._wiring = wiring
-        self._n = wiring.scenario.n
+        self._layout = MemoryLayout(wiring.scenario)
+        self._raw_regions = cache(lambda memory: as_bytes(self._layout.regions(memory)))
         self._numbers = numbers
         self._segments: dict[int, Segment] = {}
-        self._crash_countdowns = {number: CrashCountdown(None, kill_this_process) for number in numbers}
+        self._crashed: set[int] = set()
+        self._crash_countdowns = {
+            number: CrashCountdown(None, partial(self.crash, [number]) if len(numbers) > 1 else kill_this_process)
+            for number in numbers
+        }
+        for fault in wiring.scenario.faults:
+            if isinstance(fault, Crash) and fault.memory in self._crash_countdowns and isinstance(fault.at, After):
+                self._crash_countdowns[fault.memory].crash_after = fault.at
         self._operation_lock = threading.Lock()
         self._registered: dict[int, VerbsMemory] = {}
-        self._relayed: list[tuple[MemoryService, VerbsConnection, Port]] = []
-        self._secrets: dict[int, str] = {}
+        self._relayed: list[tuple[int, MemoryService, VerbsConnection, Port]] = []
+        self._secrets: Mapping[int, str] = {}
+        self._host_of: Mapping[int, int] = {}
         self._servers: list[ChannelServer] = []
 
-    def open(self, transport: str, secrets: Mapping[int, str]) -> dict[int, dict[str, Any]]:
+    def open(
+        self, transport: str, secrets: Mapping[int, str], host_of: Mapping[int, int]
+    ) -> tuple[str, dict[int, str]]:
         """Create this actor's memories and make them reachable over ``transport``.
 
         Args:
             transport: "shm", "verbs" or "ray-channel".
             secrets: each process's token, by process id. Transports other than shm use it to authenticate the process.
+            host_of: the host that may speak for each process.
         Returns:
-            For each memory, the `MemoryAddress` fields that say how to reach it.
+            The ``server`` and the ``agents`` of a `MemoryAddress`.
         Raises:
             EnvironmentProblem: there is no space for a segment, or the RDMA device rejected the memory.
         """
-        opened: dict[int, dict[str, Any]] = {}
-        self._secrets = dict(secrets)
-        directory = self._wiring.folder
-        if transport != "shm":
-            endpoint = f"tcp://{ray.util.get_node_ip_address()}:*"
-            # An experiment has no status page to report background failures to, so they are only logged.
-            report = partial(background_failures.update, "")
-            server = TcpServer(endpoint, self._secrets.__getitem__, self._serve, report=report)
-        for number in self._numbers:
-            parts = self._wiring.parts_of(number).items()
-            if transport == "shm":
-                opened[number] = {"segments": tuple(self._map(directory, part, regions) for part, regions in parts)}
-                continue
-            opened[number] = {"server": server.address}
-            if transport == "verbs":
-                opened[number]["agents"] = tuple(self._register(part, regions) for part, regions in parts)
-            # With verbs, these segments serve only to reject operations from processes that may not reach the memory.
-            # The run's directory exists only on the coordinator's host, so other hosts use the default.
+        self._secrets = secrets
+        self._host_of = host_of
+        agents = {}
+        if transport == "shm":
+            self._create_segments(self._wiring)
+            return "", {}
+        if transport == "verbs":
+            reserve_files(sum(FILES_PER_AGENT + len(self._layout.users(number)) for number in self._numbers))
+            agents = {number: self._register(number) for number in self._numbers}
+        else:
+            # The run's directory exists only on the coordinator's node, so other nodes use the default.
+            directory = self._wiring.folder
             with tempfile.TemporaryDirectory(dir=directory if os.path.isdir(directory) else None) as own:
-                for part, regions in parts:
-                    self._map(own, part, regions)
-        return opened
+                self._create_segments(replace(self._wiring, folder=own))
+        reserve_files(len({*host_of.values()}))
+        endpoint = f"tcp://{ray.util.get_node_ip_address()}:*"
+        # An experiment has no status page to report background failures to, so they are only logged.
+        report = partial(background_failures.update, "")
+        server = TcpServer(endpoint, secrets.__getitem__, lambda _, host: self._serve_host(host), report=report)
+        return server.address, agents
 
-    def _map(self, directory: str, part: int, regions: list[Region]) -> str:
-        path = f"{directory}/{part}"
-        self._segments[part] = Segment.create(path, self._n, regions)
-        return path
+    def _create_segments(self, wiring: Wiring) -> None:
+        reserve_files(len(self._numbers))
+        for created, number in enumerate(self._numbers):
+            users = len(self._layout.users(number))
+            self._segments[number] = Segment.create(wiring.segment_path(number), users, self._layout.regions(number))
+            if not created:
+                self._check_space(wiring.folder)
 
-    def _register(self, part: int, regions: list[Region]) -> str:
+    def _check_space(self, directory: str) -> None:
+        """Raise EnvironmentProblem if the memories after the first would not fit, before they fill the node's RAM."""
+        regions = [region for region in self._layout.declared if not region.covers]
+        needed = (len(self._numbers) - 1) * sum(region.registers * buffer_bytes(region) for region in regions)
+        if needed > (free := space_in(directory).free):
+            raise EnvironmentProblem(
+                f"{len(self._numbers):,} memories need over {needed:,} bytes in {directory}, where {free:,} are free; "
+                "lower register_bytes or the number of processes, or use more nodes"
+            )
+
+    def _register(self, number: int) -> str:
         from rayrdma.transports.verbs.agent import VerbsMemory  # imported lazily, because pyverbs is optional
 
         address = ray.util.get_node_ip_address()
-        secrets = {secret: process for process, secret in self._secrets.items() if self._wiring.reaches(process, part)}
-        memory = VerbsMemory(shared_device(), address, regions, secrets, n=self._n)
-        self._registered[part] = memory
-        if part < 0:
-            memory.reset(0)
-        return memory.address
+        ranks = {self._secrets[process]: rank for rank, process in enumerate(self._layout.users(number))}
+        self._registered[number] = VerbsMemory(shared_device(), address, self._layout.regions(number), ranks)
+        return self._registered[number].address
 
     def unlink(self) -> None:
         """Remove the files of the segments and channels, so that a crash cannot leave them behind.
@@ -138,62 +161,72 @@ class MemoryHost(ParticipantHost):
 
     def reset(self, instance: int) -> None:
         """Clear the protocol's regions for a new instance. Operations of older instances no longer take effect."""
-        for number in self._numbers:
-            for parts in (self._segments, self._registered):
-                if number in parts:
-                    parts[number].reset(instance)
+        for segment in self._segments.values():
+            segment.reset(instance)
+        for memory in self._registered.values():
+            memory.reset(instance)
 
-    def crash(self, number: int) -> None:
-        """Crash one memory without killing the actor, which hosts others. The memory never responds again."""
-        for part in self._wiring.parts_of(number):
-            self._segments[part].crash(ALL_INSTANCES)
-            if part in self._registered:
-                self._registered[part].crash()
+    def crash(self, numbers: Collection[int]) -> None:
+        """Crash some memories without killing the actor, which hosts others. They never respond again."""
+        self._crashed.update(numbers)
+        for number in numbers:
+            if number in self._registered:
+                self._registered[number].crash()
+            else:
+                self._segments[number].crash(ALL_INSTANCES)
+        self._release_relays()
 
-    def crash_after(self, number: int, after: After) -> None:
-        """Make the actor kill itself right after the operation on memory ``number`` that ``after`` selects.
+    def _release_relays(self) -> None:
+        """Stop waiting for crashed RDMA memories, which would hold up the other operations of a link."""
+        for number, service, _, _ in self._relayed:
+            if number in self._crashed:
+                service.close()
 
-        This works only if the actor executes the operations itself, because otherwise it cannot count them.
-        """
-        self._crash_countdowns[number].crash_after = after
+    def crashed(self) -> set[int]:
+        """Return the memories that have crashed within this actor."""
+        return self._crashed.copy()
 
-    def accept(self, number: int, process: int, requests: Any, reader: Any, node: str) -> Any:
-        """Serve one process's requests from the channel ``requests``, and return the channel for the replies."""
-        replies = make_channel(reader, node, frame_bytes(self._wiring.scenario.regions()))
-        pause = 0.0 if number >= 0 else HEARTBEAT_PERIOD_S / 2
-        self._servers.append(ChannelServer(self._serve(number, process), process, requests, replies, pause))
+    def accept(self, host: int, requests: Any, reader: Any, node: str) -> Any:
+        """Serve one host's requests from the channel ``requests``, and return the channel for the replies."""
+        replies = make_channel(reader, node, max_batch_bytes(self._layout.declared))
+        self._servers.append(ChannelServer(self._serve_host(host), host, requests, replies))
         return replies
 
-    def _serve(self, part: int, process: int) -> MemoryService:
-        """Return the service that executes a process's operations on one part of a memory."""
-        number = max(part, -1 - part)
-        regions = as_bytes(self._wiring.parts_of(number)[part])
-        if part in self._registered and self._wiring.reaches(process, number):
-            return self._relay(part, process, regions)
-        connection = ShmConnection(self._segments[part], regions, process, 0)
-        if part < 0:
-            return MemoryService(connection, regions)
+    def _serve_host(self, host: int) -> BatchService:
+        return BatchService(partial(self._serve, host))
+
+    def _serve(self, host: int, number: int, process: int) -> MemoryService:
+        """Return the service that executes a process's operations on a memory, as they arrive from a host."""
+        if self._host_of[process] != host or process not in self._layout.users(number):
+            raise LookupError(f"the actor of p{host} may not access m{number} as p{process}")
+        regions = self._raw_regions(number)
+        if number in self._registered:
+            return self._relay(number, process, regions)
+        connection = ShmConnection(self._segments[number], regions, self._layout.rank(process, number), 0)
         return CountedService(connection, regions, self._crash_countdowns[number], self._operation_lock)
 
-    def _relay(self, part: int, process: int, regions: list[Region]) -> MemoryService:
+    def _relay(self, number: int, process: int, regions: list[Region]) -> MemoryService:
         """Return a service that forwards operations to an RDMA memory on behalf of a process without an RDMA device."""
         from rayrdma.transports.verbs.connection import VerbsConnection
         from rayrdma.transports.verbs.lines import Port
 
         port = Port(shared_device())
-        memory = self._registered[part]
-        connection = VerbsConnection(port, memory.address, self._secrets[process], regions, process, self._n)
+        agent = self._registered[number].address
+        users = self._layout.users(number)
+        connection = VerbsConnection(port, agent, self._secrets[process], regions, users.index(process), len(users))
         service = MemoryService(connection, regions, waits=True)
-        self._relayed.append((service, connection, port))
+        self._relayed.append((number, service, connection, port))
+        self._release_relays()
         return service
 
     def close(self) -> None:
         """Release all resources. Services and connections are closed before the ports and memories that they use."""
-        for service, _, _ in self._relayed:
+        unlink_semaphores()  # a set-up that has failed has left them
+        for _, service, _, _ in self._relayed:
             service.close()
         for server in self._servers:
             server.close()
-        for _, connection, port in self._relayed:
+        for _, _, connection, port in self._relayed:
             connection.close()
             port.close()
         for memory in self._registered.values():

@@ -9,7 +9,7 @@ import signal
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -20,19 +20,23 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from rayrdma.actors.laboratory.memory import ALL_INSTANCES, MemoryActor
 from rayrdma.actors.laboratory.memory_backends import choose_memory_transport
+from rayrdma.actors.laboratory.memory_layout import MemoryLayout
+from rayrdma.actors.laboratory.open_files import reserve_files
 from rayrdma.actors.laboratory.participant_actor import host_identity
 from rayrdma.actors.laboratory.process import ProcessActor
 from rayrdma.actors.laboratory.wiring import MemoryAddress, Wiring
+from rayrdma.clusters.placement import Group
 from rayrdma.laboratory.faults.plan import After, Crash
-from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
+from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.transports.multiplex import max_batch_bytes
 from rayrdma.transports.ray_channel import channel_bytes
 from rayrdma.transports.shm import Segment
-from rayrdma.transports.wire_format import frame_bytes
 
 ACTOR_SETUP_TIMEOUT_S = 120.0
+CRASH_TIMEOUT_S = 5.0
 
 
-@dataclass
+@dataclass(eq=False)
 class Participant:
     """One Ray actor of a run, with the processes or memories that it hosts and its location.
 
@@ -53,6 +57,11 @@ class Participant:
     no_device: str = ""
     alive: bool = True
 
+    @property
+    def id(self) -> int:
+        """The actor's id among those of its kind, which is that of its first member."""
+        return self.members[0]
+
 
 class Participants:
     """All process and memory actors of a run.
@@ -63,14 +72,18 @@ class Participants:
     Attributes:
         processes, memories: the actors that host the processes, and those that host the memories.
         dead_processes, dead_memories: the ids of the processes and of the memories that have crashed.
+        activity: the current stage of the set-up, how many actors have completed it, and how many must.
     """
 
     def __init__(self, wiring: Wiring, nodes: Sequence[str]) -> None:
         self._wiring, self._scenario, self._nodes = wiring, wiring.scenario, nodes
-        self._placement = self._scenario.placement(len(nodes))
         self._host = host_identity()
         self._secrets = {process: secrets.token_hex(16) for process in range(self._scenario.n)}
-        self._segments: dict[int, list[Segment]] = {}
+        self._segments: dict[int, Segment] = {}
+        self._layout = MemoryLayout(self._scenario)
+        self._by_process: dict[int, Participant] = {}
+        self._by_memory: dict[int, Participant] = {}
+        self.activity = "starting actors", 0, 1
         self._lock = threading.Lock()
         self._closed = False
         self.processes: list[Participant] = []
@@ -93,11 +106,11 @@ class Participants:
 
     def process(self, number: int) -> Participant:
         """Return the actor that hosts process ``number``."""
-        return next(party for party in self.processes if number in party.members)
+        return self._by_process[number]
 
     def memory(self, number: int) -> Participant:
         """Return the actor that hosts memory ``number``."""
-        return next(party for party in self.memories if number in party.members)
+        return self._by_memory[number]
 
     # Setup
 
@@ -109,79 +122,88 @@ class Participants:
         Raises:
             EnvironmentProblem, UsageError: the scenario cannot run on this cluster.
         """
-        self.processes = self._create_actors(ProcessActor, self._placement.processes)
-        self.memories = self._create_actors(MemoryActor, self._placement.memories)
-        for party in self.processes + self.memories:
-            (found,) = get_setup_results([party.actor.whereabouts.remote()])
-            vars(party).update(found, hold=party.actor.hold.remote())
+        self._start_actors()
         addresses = self._open_memories()
-        listens = get_setup_results([party.actor.listens.remote() for party in self.processes])
-        inboxes, pulses, keys = (
-            {process: what for each in listens for process, what in each[kind].items()}
-            for kind in ("inboxes", "pulses", "keys")
-        )
-        pids = {member: (party.host, party.pid) for party in self.processes for member in party.members}
-        connected = get_setup_results(
-            [
-                party.actor.connect.remote(
-                    addresses, inboxes, pulses, keys, {id: self._secrets[id] for id in party.members}, pids
-                )
-                for party in self.processes
-            ]
-        )
-        for address in addresses:
-            if address.segments is not None:
-                self._segments[address.number] = [Segment.attach(path) for path in address.segments]
+        peers = get_setup_results([party.actor.as_peer.remote() for party in self.processes])
+        calls = []
+        for party in self.processes:
+            secrets = {id: self._secrets[id] for id in party.members}
+            pids = {number: other.pid for number, other in enumerate(self.processes) if other.host == party.host}
+            calls.append(party.actor.connect.remote(addresses, peers, secrets, pids))
+        connected = self._complete("connecting actors", calls)
         get_setup_results([party.actor.unlink.remote() for party in self.memories])
-        chosen = [pair for each in connected for pair in each]
-        return dict(Counter(transport for transport, _ in chosen)), sum(queue_pairs for _, queue_pairs in chosen)
+        get_setup_results([party.actor.beat.remote() for party in self.processes])
+        return dict(sum((pairs for pairs, _ in connected), Counter())), sum(count for _, count in connected)
 
-    def _create_actors(self, actor: Any, actors: Sequence[Sequence[int]]) -> list[Participant]:
+    def _complete(self, stage: str, calls: list[Any]) -> list[Any]:
+        """Return the results of one stage of the set-up, and show its progress in `activity`."""
+
+        def show(done: int) -> None:
+            self.activity = stage, done, len(calls)
+
+        return get_setup_results(calls, show)
+
+    def _start_actors(self) -> None:
+        known = {node["NodeID"]: int(node["Resources"].get("CPU", 0)) for node in ray.nodes()}
+        placement = self._scenario.placement(len(self._nodes))
+        processes, memories = placement.actors([known[node] for node in self._nodes])
+        self.processes = self._create_actors(ProcessActor, processes)
+        self.memories = self._create_actors(MemoryActor, memories)
+        self._by_process = {member: party for party in self.processes for member in party.members}
+        self._by_memory = {member: party for party in self.memories for member in party.members}
+        parties = self.processes + self.memories
+        locations = self._complete("starting actors", [party.actor.whereabouts.remote() for party in parties])
+        for party, location in zip(parties, locations, strict=True):
+            vars(party).update(location, hold=party.actor.hold.remote())
+
+    def _create_actors(self, actor: Any, groups: Sequence[Group]) -> list[Participant]:
         parties = []
-        for number, members in enumerate(actors):
-            node = self._nodes[self._placement.machine(number)]
-            on_node = actor.options(scheduling_strategy=NodeAffinitySchedulingStrategy(node, soft=False))
-            parties.append(Participant(on_node.remote(self._wiring, list(members)), members))
+        for members, machine in groups:
+            on_node = NodeAffinitySchedulingStrategy(self._nodes[machine], soft=False)
+            parties.append(
+                Participant(actor.options(scheduling_strategy=on_node).remote(self._wiring, members), members)
+            )
         return parties
 
     def _open_memories(self) -> list[MemoryAddress]:
         """Choose a transport for each memory actor, open its memories, and return their addresses."""
-        carriers = [self._choose_transport(party) for party in self.memories]
+        carriers = {party: self._choose_transport(party) for party in self.memories}
         self._check_object_store_capacity(carriers)
-        opened = get_setup_results(
-            [
-                party.actor.open.remote(carrier, self._secrets)
-                for party, carrier in zip(self.memories, carriers, strict=True)
-            ]
-        )
+        shared = [memory for party, carrier in carriers.items() if carrier == "shm" for memory in party.members]
+        reserve_files(len(shared))
+        host_of = {process: party.id for process, party in self._by_process.items()}
+        calls = [party.actor.open.remote(carrier, self._secrets, host_of) for party, carrier in carriers.items()]
+        opened = self._complete("creating memories", calls)
+        self._segments = {memory: Segment.attach(self._wiring.segment_path(memory)) for memory in shared}
         return [
-            MemoryAddress(number, party.actor, party.node, **found[number])
-            for party, found in zip(self.memories, opened, strict=True)
-            for number in party.members
+            MemoryAddress(party.members, party.actor, party.node, carrier, *found)
+            for (party, carrier), found in zip(carriers.items(), opened, strict=True)
         ]
 
     def _choose_transport(self, party: Participant) -> str:
         counts = any(
-            isinstance(fault, Crash) and fault.memory in party.members and isinstance(fault.at, After)
+            isinstance(fault, Crash) and isinstance(fault.at, After) and fault.memory in party.members
             for fault in self._scenario.faults
         )
         return choose_memory_transport(self._scenario.transport, party, self.processes, self._host, counts)
 
-    def _check_object_store_capacity(self, carriers: list[str]) -> None:
+    def _check_object_store_capacity(self, carriers: Mapping[Participant, str]) -> None:
         """Raise `EnvironmentProblem` if the run's Ray channels would not fit into Ray's object store.
 
         Without this check, Ray would allocate each channel's size in private memory and then wait for space.
         """
-        graph = self._scenario.graph
-        without = sum(len(party.members) for party in self.processes if party.no_device)
-        users = {"shm": 0, "verbs": without, "ray-channel": self._scenario.n}
-        memories = sum(
-            len(party.members) for party, carrier in zip(self.memories, carriers, strict=True) if users[carrier]
-        )
-        pairs = sum(len(party.members) * users[carrier] for party, carrier in zip(self.memories, carriers, strict=True))
-        if graph is not None:
-            pairs = min(pairs, sum(len(graph.closed(p)) for p in range(graph.n)))
-        needed = 2 * pairs * channel_bytes(frame_bytes(self._scenario.regions()))
+        if self._wiring.tcp:
+            return
+        links = {
+            (self.process(user), party)
+            for party, carrier in carriers.items()
+            if carrier != "shm"
+            for memory in party.members
+            for user in self._layout.users(memory)
+            if carrier == "ray-channel" or self.process(user).no_device
+        }
+        memories = sum(len(party.members) for party in {party for _, party in links})
+        needed = 2 * len(links) * channel_bytes(max_batch_bytes(self._layout.declared))
         capacity = int(ray.cluster_resources().get("object_store_memory", 0))
         if needed > capacity:
             raise EnvironmentProblem(
@@ -191,29 +213,27 @@ class Participants:
 
     # Crashes and shutdown
 
-    def crash_process(self, number: int) -> None:
-        """Crash a process: kill its actor, or stop only that process if the actor hosts others."""
-        party = self.process(number)
-        self.dead_processes.add(number)
-        if len(party.members) == 1:
+    def crash_processes(self, party: Participant, numbers: Collection[int]) -> None:
+        """Record the planned crash of some processes, which their actor stops itself. Kill it if it has no others."""
+        self.dead_processes.update(numbers)
+        if len(numbers) == len(party.members):
             self._kill(party)
-        elif party.alive:
-            ray.get(party.actor.stop.remote(number))
 
-    def crash_memory(self, number: int) -> None:
-        """Crash a memory, so that it never responds again. Its actor is killed unless it hosts other memories."""
-        party = self.memory(number)
-        self._mark_crashed(number)
-        if len(party.members) == 1:
+    def crash_memories(self, party: Participant, numbers: Collection[int]) -> None:
+        """Crash some memories of an actor, so that they never respond again. Kill it if it has no others."""
+        for number in numbers:
+            self._mark_crashed(number)
+        if len(numbers) == len(party.members):
             self._kill(party)
-        elif number not in self._segments and party.alive:
-            ray.get(party.actor.crash.remote(number))
+        elif party.id not in self._segments and party.alive:
+            with contextlib.suppress(RayActorError, GetTimeoutError):  # a lost actor must not hold up later faults
+                ray.get(party.actor.crash.remote(numbers), timeout=CRASH_TIMEOUT_S)
 
     def _mark_crashed(self, number: int) -> None:
-        """Record a memory's crash. Also mark its shm segments, which would stay usable without the actor."""
+        """Record a memory's crash. Also mark its shm segment, which would stay usable without the actor."""
         self.dead_memories.add(number)
-        for segment in self._segments.get(number, ()):
-            segment.crash(ALL_INSTANCES)
+        if number in self._segments:
+            self._segments[number].crash(ALL_INSTANCES)
 
     def _kill(self, party: Participant) -> None:
         self.signal(party, signal.SIGKILL)
@@ -267,38 +287,39 @@ class Participants:
             self._closed = True
         parties = self.processes + self.memories
         for party in parties:
-            if party.host == self._host:
+            if party.alive and party.host == self._host:
                 _signal(party.pid, signal.SIGCONT)
         calls = [party.actor.close.remote() for party in parties if party.alive and not away(party.node)]
         with contextlib.suppress(RayActorError, RayTaskError, GetTimeoutError):
             ray.get(calls, timeout=5)
         for party in parties:
             ray.kill(party.actor)
-        for segments in self._segments.values():
-            for segment in segments:
-                segment.close()
+        for segment in self._segments.values():
+            segment.close()
         deadline = time.monotonic() + 5
         for party in parties:
             while party.host == self._host and _is_running(party.pid) and time.monotonic() < deadline:
                 time.sleep(0.01)
 
 
-def get_setup_results(calls: list[Any]) -> list[Any]:
-    """Return the results of setup calls to actors. A `RayrdmaError` from an actor is re-raised unwrapped.
+def get_setup_results(calls: list[Any], on_progress: Callable[[int], object] = int) -> list[Any]:
+    """Return the results of set-up calls to actors, and raise the first error as soon as it occurs.
 
+    Args:
+        on_progress: called with the number of calls that have returned.
     Raises:
-        EnvironmentProblem: an actor did not respond within the setup timeout.
+        EnvironmentProblem: no further actor responded within the set-up timeout.
     """
-    try:
-        results: list[Any] = ray.get(calls, timeout=ACTOR_SETUP_TIMEOUT_S)
-    except RayTaskError as error:
-        if isinstance(error.cause, RayrdmaError):
-            raise error.cause from None
-        raise
-    except GetTimeoutError as error:
-        raise EnvironmentProblem(
-            f"an actor did not start within {ACTOR_SETUP_TIMEOUT_S:g} s; check that the cluster has free RAM"
-        ) from error
+    waiting = calls
+    while waiting:
+        on_progress(len(calls) - len(waiting))
+        done, waiting = ray.wait(waiting, timeout=ACTOR_SETUP_TIMEOUT_S)
+        if not done:
+            raise EnvironmentProblem(
+                f"an actor did not start within {ACTOR_SETUP_TIMEOUT_S:g} s; check that the cluster has free RAM"
+            )
+        ray.get(done)
+    results: list[Any] = ray.get(calls)
     return results
 
 

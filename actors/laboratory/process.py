@@ -1,21 +1,30 @@
-"""The Ray actor that hosts one or more protocol processes of an experiment."""
+"""The Ray actor that hosts one or more protocol processes of an experiment, and connects them to the memories."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import gc
+import time
+from collections import Counter
+from collections.abc import Mapping, Sequence
 
 import ray
 
-from rayrdma.actors.laboratory.hosted_process import DevicePorts
-from rayrdma.actors.laboratory.loop import ProcessLoop
-from rayrdma.actors.laboratory.memory_connections import connect
-from rayrdma.actors.laboratory.participant_actor import ParticipantHost, host_identity
-from rayrdma.actors.laboratory.wiring import MemoryAddress, Wiring
-from rayrdma.model.graph import reachable_memories
-from rayrdma.transports.ray_channel import unlink_semaphores
+from rayrdma.actors.laboratory.devices import why_no_device
+from rayrdma.actors.laboratory.host.process_group import ProcessGroup
+from rayrdma.actors.laboratory.host.scheduler import POLL_INTERVAL_S
+from rayrdma.actors.laboratory.open_files import reserve_files
+from rayrdma.actors.laboratory.participant_actor import ParticipantHost
+from rayrdma.actors.laboratory.wiring import MemoryAddress, Peer, Wiring
+from rayrdma.actors.ray_support.nodes import this_node_id
+from rayrdma.transports.links import LINK_TIMEOUT_S, link_timeout_error
+from rayrdma.transports.multiplex import max_batch_bytes
+from rayrdma.transports.ray_channel import ChannelEnd, make_channel, this_actor, unlink_semaphores
+from rayrdma.transports.tcp import TcpEnd
+
+FILES_PER_LINK = 3
 
 
-class ProcessHost(ProcessLoop, ParticipantHost):
+class ProcessHost(ProcessGroup, ParticipantHost):
     """The protocol processes that one actor hosts. `ProcessActor` wraps this class as a Ray actor."""
 
     def __init__(self, wiring: Wiring, ids: list[int]) -> None:
@@ -23,44 +32,66 @@ class ProcessHost(ProcessLoop, ParticipantHost):
 
     def connect(
         self,
-        memories: list[MemoryAddress],
-        inboxes: Mapping[int, str],
-        pulses: Mapping[int, str],
-        keys: Mapping[int, bytes],
+        memories: Sequence[MemoryAddress],
+        peers: Sequence[Peer],
         secrets: Mapping[int, str],
-        pids: Mapping[int, tuple[str, int]],
-    ) -> list[tuple[str, int]]:
-        """Connect each local process to every memory and to every other process.
+        pids: Mapping[int, int],
+    ) -> tuple[Counter[str], int]:
+        """Connect to the other hosts and to the memories, and wait until all links are up.
 
         Args:
-            memories: the address of each memory.
-            inboxes: the address at which each process receives protocol messages.
-            pulses: the address at which each process receives heartbeats, if heartbeats are messages.
-            keys: each process's public signing key.
-            secrets: the token that authenticates each local process to the memories.
-            pids: each process's host identity and its PID on that host.
+            memories: the address of each memory actor.
+            peers, pids: as for `connect_peers`.
+            secrets: the token that authenticates each local process to the memories. The first is also the host's.
         Returns:
-            The transport name and the number of RDMA queue pairs for each local process and each memory that it may
-            reach.
+            The number of (process, memory) pairs that use each transport, and the number of RDMA queue pairs.
         """
-        node = ray.get_runtime_context().get_node_id()
-        for hosted in self._hosted.values():
-            hosted.ports = ports = DevicePorts(secrets[hosted.id])
-            self.set_connections(
-                hosted.id, [connect(node, hosted.id, address, self._wiring, ports) for address in memories]
-            )
-        here = host_identity()
-        self.connect_peers(
-            inboxes, pulses, keys, {process: pid for process, (host, pid) in pids.items() if host == here}
-        )
-        unlink_semaphores()
-        graph = self._scenario.graph
-        return [
-            (hosted.connections[memory].protocol.transport, hosted.connections[memory].queue_pairs)
-            for hosted in self._hosted.values()
-            for memory in reachable_memories(graph, hosted.id, len(memories))
-        ]
+        with self._busy:
+            try:
+                for address in memories:
+                    if reached := [memory for memory in address.members if memory in self.connections.users]:
+                        self._connect_memories(address, reached, secrets)
+            finally:
+                unlink_semaphores()
+            reserve_files(FILES_PER_LINK * len(self._wiring.purposes) * len(peers))
+            self.connect_peers(peers, pids)
+            self.await_peers()
+        gc.freeze()  # the connections stay, so the collector need not visit them during rounds
+        return self.connections.count()
+
+    def _connect_memories(self, address: MemoryAddress, memories: list[int], secrets: Mapping[int, str]) -> None:
+        if address.transport == "shm":
+            reserve_files(len(memories))
+            for memory in memories:
+                self.connections.add_segment(memory, self._wiring.segment_path(memory))
+        elif address.transport == "verbs" and not why_no_device():
+            reserve_files(FILES_PER_LINK * sum(len(self.connections.users[memory]) for memory in memories))
+            for memory in memories:
+                self.connections.add_verbs(memory, address.agents[memory], secrets.__getitem__)
+        elif address.node == this_node_id() and not self._wiring.tcp:
+            self._connect_channels(address, memories)
+        else:
+            self._connect_tcp(address, memories, secrets[self._ids[0]])
+
+    def _connect_channels(self, address: MemoryAddress, memories: list[int]) -> None:
+        requests = make_channel(address.actor, address.node, max_batch_bytes(self.connections.layout.declared))
+        replies = ray.get(address.actor.accept.remote(self._ids[0], requests, this_actor(), address.node))
+        end = ChannelEnd(requests, replies)
+        end.greet()
+        self.connections.add_link(memories, end)
+
+    def _connect_tcp(self, address: MemoryAddress, memories: list[int], secret: str) -> None:
+        reserve_files(FILES_PER_LINK)
+        end = TcpEnd(f"{address.server}|{secret}", address.members[0], self._ids[0], life=0)
+        link = self.connections.add_link(memories, end, end.fileno())
+        link.send_batch()
+        deadline = time.monotonic() + LINK_TIMEOUT_S
+        while link.is_waiting:
+            if time.monotonic() > deadline:
+                raise link_timeout_error(address.server)
+            time.sleep(POLL_INTERVAL_S)
+            link.collect()
 
 
-ProcessActor = ray.remote(num_cpus=0, max_restarts=0, max_task_retries=0, max_concurrency=6)(ProcessHost)
+ProcessActor = ray.remote(num_cpus=0, max_restarts=0, max_task_retries=0, max_concurrency=8)(ProcessHost)
 """The Ray actor class for `ProcessHost`."""

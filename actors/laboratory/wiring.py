@@ -6,17 +6,18 @@ protocol, and each *round* of a run executes one instance.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from rayrdma.actors.laboratory.by_value import dump, load
-from rayrdma.actors.process.omega import heartbeat_region
 from rayrdma.laboratory.checks.observation import Observation
 from rayrdma.laboratory.faults.plan import Restart
 from rayrdma.laboratory.inputs.scenario import Scenario
-from rayrdma.model.regions import Region, Value
+from rayrdma.model.regions import Value
 from rayrdma.model.trace import Decided, Event
+
+MESSAGES, BEATS = "messages", "beats"
 
 
 @dataclass(frozen=True)
@@ -46,59 +47,81 @@ class Wiring:
         return scenario
 
     @property
-    def heartbeats_in_memory(self) -> bool:
-        """Whether heartbeats are written to memories. If not, they are sent as messages.
+    def purposes(self) -> tuple[str, ...]:
+        """The inboxes that each host has. Heartbeats have their own, so that no message delays them."""
+        return (MESSAGES, BEATS) if self.scenario.protocol.elects else (MESSAGES,)
 
-        On a shared-memory graph they are always messages, because a process cannot reach every memory.
-        """
-        return self.scenario.memories > 0 and self.scenario.graph is None
+    def inbox_endpoint(self, host: int, purpose: str, address: str) -> str:
+        """Return the ZeroMQ endpoint of one of a host's inboxes. The IP ``address`` is used only over TCP."""
+        return f"tcp://{address}:*" if self.tcp else f"ipc://{self.folder}/{purpose}-{host}"
 
-    def parts_of(self, memory: int) -> dict[int, list[Region]]:
-        """Return a memory's regions, with the permissions that apply on that memory, by part number.
+    def segment_path(self, memory: int) -> str:
+        """Return the file of a memory that uses the shm transport."""
+        return f"{self.folder}/memory-{memory}"
 
-        Part ``memory`` holds the protocol's regions. Part ``-1 - memory`` holds the heartbeat region, and exists only
-        if heartbeats are written to memories.
-        """
-        regions, graph = self.scenario.regions(), self.scenario.graph
-        parts = {memory: regions if graph is None else graph.regions(memory, regions)}
-        if self.heartbeats_in_memory:
-            parts[-1 - memory] = [heartbeat_region(self.scenario.n)]
-        return parts
 
-    def reaches(self, process: int, memory: int) -> bool:
-        """Return whether a process may access a memory. Without a graph, every process may access every memory."""
-        graph = self.scenario.graph
-        return graph is None or process in graph.closed(memory)
+@dataclass(frozen=True)
+class Peer:
+    """A host of processes, as the other hosts know it.
 
-    def inbox_endpoint(self, process: int, purpose: str, address: str) -> str:
-        """Return the ZeroMQ endpoint on which one of a process's two inboxes listens.
+    Attributes:
+        members: the ids of its processes, in ascending order.
+        addresses: the address of each of its inboxes, by purpose.
+        keys: each process's public signing key.
+    """
 
-        Args:
-            purpose: "messages" for the protocol's inbox, or "beats" for the heartbeat inbox.
-            address: the IP address of the process's host. It is unused unless messages use TCP.
-        """
-        return f"tcp://{address}:*" if self.tcp else f"ipc://{self.folder}/{purpose}-{process}"
+    members: Sequence[int]
+    addresses: Mapping[str, str]
+    keys: Mapping[int, bytes]
+
+    @property
+    def id(self) -> int:
+        """The host's id, which is that of its first process."""
+        return self.members[0]
 
 
 @dataclass(frozen=True)
 class MemoryAddress:
-    """The information that a process needs to connect to a memory.
+    """The information that a host of processes needs to connect to the memories of one actor.
 
     Attributes:
-        number: the memory's id.
-        actor: the handle of the actor that hosts the memory.
-        node: the id of that actor's Ray node.
-        segments: the segment files of the memory's parts if the transport is shm, else None.
-        server: the TCP address at which processes on other nodes reach the memory. Empty for shm.
-        agents: the address of each part's RDMA control server if the transport is verbs, else None.
+        members: the ids of the memories.
+        actor: the actor's handle.
+        node: the id of its Ray node.
+        transport: "shm", "verbs" or "ray-channel".
+        server: the TCP address at which other nodes reach the memories. Empty for shm.
+        agents: the address of each memory's RDMA control server, if the transport is verbs.
     """
 
-    number: int
+    members: Sequence[int]
     actor: Any
     node: str
-    segments: tuple[str, ...] | None = None
-    server: str = ""
-    agents: tuple[str, ...] | None = None
+    transport: str
+    server: str
+    agents: Mapping[int, str]
+
+
+@dataclass(frozen=True)
+class HostStatus:
+    """The state of a host of processes during a round.
+
+    Attributes:
+        awaited: the processes that the round still needs something from.
+        settled: those that have decided, or have no work left.
+        delivered: the number of messages that its processes have got.
+        turns: the number of turns that they have started.
+        current: the process that is taking its turn, or None.
+        place: the source location that it is executing, if its turn has lasted since the previous status.
+    """
+
+    instance: int
+    awaited: set[int]
+    settled: set[int]
+    crashed: set[int]
+    delivered: int
+    turns: int
+    current: int | None
+    place: str
 
 
 @dataclass(frozen=True)
@@ -117,6 +140,7 @@ class InstanceReport:
         absent: the reason why the round did not wait for this unsettled process. Empty if it did wait.
         restarted: the restart faults that hit the process during the instance.
         earlier: the decisions that the process made before those restarts.
+        delivered: the number of messages that reached the process before it finished.
     """
 
     process: int
@@ -136,6 +160,7 @@ class InstanceReport:
     absent: str = ""
     restarted: tuple[Restart, ...] = ()
     earlier: tuple[Decided, ...] = ()
+    delivered: int = 0
 
     @classmethod
     def silent(cls, process: int, place: str | None, absent: str = "") -> InstanceReport:

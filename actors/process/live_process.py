@@ -12,6 +12,7 @@ from __future__ import annotations
 import math
 import os
 import signal
+import sys
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from operator import itemgetter
@@ -42,7 +43,7 @@ from rayrdma.model.trace import (
 )
 from rayrdma.model.waits import Change, Quorum, Sleep, Watch
 from rayrdma.transports.connection import PENDING, Connection
-from rayrdma.transports.links import Inbox, Outbox
+from rayrdma.transports.links import Envelope
 from rayrdma.transports.tcp import TCP
 
 if TYPE_CHECKING:  # only the laboratory injects faults, so a replica does not load them
@@ -59,6 +60,23 @@ class FailureDetector(Protocol):
 
     def trusted(self) -> int:
         """Return how many processes the detector does not suspect of having crashed."""
+
+
+class Inbox(Protocol):
+    """The source of a process's messages."""
+
+    def start(self, instance: int) -> None:
+        """Switch to the messages of a protocol instance."""
+
+    def receive(self) -> Envelope | None:
+        """Return the next message, or None if there is none."""
+
+
+class Outbox(Protocol):
+    """The carrier of a process's messages."""
+
+    def send(self, to: int, instance: int, depth: int, message: Record) -> None:
+        """Send a message without blocking."""
 
 
 class WriteAll(Protocol):
@@ -140,6 +158,7 @@ class LiveProcess(Process):
         "_identity",
         "_incoming",
         "_kind",
+        "_last_prompt_operation",
         "_longest_pause",
         "_main",
         "_omega",
@@ -148,6 +167,7 @@ class LiveProcess(Process):
         "_pending",
         "_poll_requested",
         "_pollers",
+        "_postponed",
         "_seen_leader",
         "_timers",
         "decided_ns",
@@ -186,7 +206,7 @@ class LiveProcess(Process):
         graph: Graph | None = None,
         pause: float = MIN_POLL_INTERVAL_S,
     ) -> None:
-        super().__init__(id, n, regions, len(connections), seed, graph)
+        super().__init__(id, n, regions, len(connections) if graph is None else graph.n, seed, graph)
         self.instance = instance
         self.epoch_ns = epoch_ns  # shared by all processes of a host, so that their traces line up
         self.stopped = False
@@ -197,6 +217,9 @@ class LiveProcess(Process):
         self.observed = self.log is not None
         self._connections = connections
         self._pending: list[int] = []
+        # An immediate response to a later operation than this is postponed to the next step, so that the task yields.
+        self._last_prompt_operation = sys.maxsize
+        self._postponed: dict[int, Any] = {}
         self._incoming = inbox
         self._outgoing = outbox
         self._omega = omega
@@ -307,6 +330,9 @@ class LiveProcess(Process):
         self._crash_countdown.count(OPERATION_NAMES[operation.kind])
         if response is PENDING:
             self._pending.append(operation.memory)
+        elif operation.number > self._last_prompt_operation:
+            self._pending.append(operation.memory)
+            self._postponed[operation.memory] = response
         else:
             self._answer(operation, response)
 
@@ -321,12 +347,7 @@ class LiveProcess(Process):
             return
         if self.trace is not None:
             self.trace.append(Sent(self._now(), self.id, to, message))
-        if to == self.id:
-            if self.trace is not None:
-                self.trace.append(Delivered(self._now(), self.id, self.id, message))
-            self._deliver(self.id, message, depth)
-        else:
-            self._outgoing.send(to, self.instance, depth, message)
+        self._outgoing.send(to, self.instance, depth, message)
         self._crash_countdown.count("send")
 
     def _start_timer(self, sleep: Sleep, duration: float) -> None:
@@ -427,10 +448,6 @@ class LiveProcess(Process):
         self.run_ready()
         return happened
 
-    def wait(self, seconds: float, others: Iterable[int] = ()) -> frozenset[int]:
-        """Block until a message arrives, a file descriptor in ``others`` is readable, or ``seconds`` have passed."""
-        return self._incoming.wait(seconds, others)
-
     @property
     def pending_memories(self) -> Sequence[int]:
         """The memories that have an operation of this process in flight."""
@@ -478,7 +495,7 @@ class LiveProcess(Process):
         pending, self._pending = self._pending, []
         for memory in pending:
             operation = self._outstanding[memory]
-            response = self._connections[memory].poll()
+            response = self._postponed.pop(memory) if memory in self._postponed else self._connections[memory].poll()
             if operation is None or response is PENDING:
                 self._pending.append(memory)
             else:

@@ -16,7 +16,7 @@ process doubles, and it is halved again after a period of prompt heartbeats.
 A leader that is executing a call keeps leading, however long the call takes, because a failover would discard its work.
 The call may hold the GIL and so stop the heartbeats. Observers therefore check a silent process with ``is_executing``.
 
-If there are no memories, the counters are sent as messages.
+The laboratory runs one detector for all processes of an actor, and sends its counters as messages.
 
 A *step* of the detector is one pass of its loop: publish a heartbeat, read the others, and sleep. An *incarnation* is
 one lifetime of a process, between two restarts.
@@ -34,16 +34,13 @@ from itertools import cycle
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
-import msgspec
-
 from rayrdma.actors.process.robust_mutex import RobustMutex
 from rayrdma.model.operations import READ_REGION, WRITE, Kind
 from rayrdma.model.outcomes import NAK
 from rayrdma.model.permissions import everyone
 from rayrdma.model.process import COUNTS_PER_INCARNATION
-from rayrdma.model.regions import MALFORMED_DATA_ERRORS, Record, Region
+from rayrdma.model.regions import Region
 from rayrdma.transports.connection import PENDING, Connection
-from rayrdma.transports.links import Inbox, Outbox
 
 HEARTBEATS = "heartbeats"
 HEARTBEAT_PERIOD_S = 0.002
@@ -170,39 +167,6 @@ class MemoryBoard:
         for process, count in enumerate(registers):
             if count is not None and count > self._seen.get(process, -1):
                 self._seen[process] = count
-
-
-class Beat(Record, frozen=True):
-    """A heartbeat that is sent as a message."""
-
-    count: int
-
-
-_decode_beat = msgspec.msgpack.Decoder(Beat).decode
-
-
-class MessageBoard:
-    """Heartbeat counters that are exchanged as messages, for systems without memories."""
-
-    def __init__(self, owner: int, n: int, inbox: Inbox, outbox: Outbox) -> None:
-        self._others = [process for process in range(n) if process != owner]
-        self._inbox = inbox
-        self._outbox = outbox
-        self._inbox.start(0)
-        self._seen: dict[int, int] = {}
-
-    def show(self, count: int) -> None:
-        """Send the count to every other process."""
-        for other in self._others:
-            self._outbox.send(other, 0, 0, Beat(count))
-
-    def look(self) -> Mapping[int, int]:
-        """Receive all waiting heartbeats, and return each process's highest known count."""
-        while (envelope := self._inbox.receive()) is not None:
-            with contextlib.suppress(*MALFORMED_DATA_ERRORS):
-                count = _decode_beat(envelope.payload).count
-                self._seen[envelope.sender] = max(count, self._seen.get(envelope.sender, -1))
-        return self._seen
 
 
 def is_process_dead(pid: int) -> bool:

@@ -100,7 +100,7 @@ def serve(listener: socket.socket) -> list[str]:
             # Skip the same slow imports as our driver does.
             ray_private.replace(ray_private.ADD_SERIALIZERS, lambda _: None)
             # Preloads everything that a protocol process needs.
-            importlib.import_module("rayrdma.actors.laboratory.loop")
+            importlib.import_module("rayrdma.actors.laboratory.host.process_group")
             gc.freeze()  # a garbage collection would write to every object, and so copy the pages that the forks share
         if os.fork() == 0:
             break

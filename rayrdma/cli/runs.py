@@ -12,12 +12,14 @@ from typing import Annotated, Any
 import typer
 
 from rayrdma.cli.output import print_command_result, progress_reporter, warn, warn_unused
+from rayrdma.clusters.placement import MAX_DEFAULT_ACTORS
 from rayrdma.clusters.topology import Topology
 from rayrdma.laboratory import experiment
 from rayrdma.laboratory.experiment import Experiment, RunConfig, ScalingConfig
-from rayrdma.laboratory.faults.plan import parse_crashes, parse_partitions, parse_pauses
+from rayrdma.laboratory.faults.listing import list_faults
+from rayrdma.laboratory.faults.plan import parse_crash_sets, parse_partitions, parse_pauses
 from rayrdma.laboratory.inputs.reference import parse_byzantine
-from rayrdma.laboratory.inputs.scenario import check_choice
+from rayrdma.laboratory.inputs.scenario import check_choice, check_size
 from rayrdma.laboratory.results.finding import record_finding
 from rayrdma.laboratory.results.recording import ResultNotWritten
 from rayrdma.laboratory.results.terminal import show_result
@@ -57,9 +59,12 @@ def run(
         str,
         typer.Option(
             help="Crashes to inject: p0@write:2 (process 0, after its 2nd write), m2@0 (memory 2, at time 0), "
-            f"node1@3 (a whole node), ... {TIME_UNITS_HELP}"
+            f"node1@3 (a whole node), random:0.6 or worst:0.6@2 (a fraction of the processes), ... {TIME_UNITS_HELP}"
         ),
     ] = "",
+    fraction: Annotated[
+        float | None, typer.Option(help="Fraction of the processes for --crash random or --crash worst.")
+    ] = None,
     pause: Annotated[
         str, typer.Option(help=f"Pauses to inject: p1@3-9 pauses process 1 from time 3 to 9. {TIME_UNITS_HELP}")
     ] = "",
@@ -110,6 +115,7 @@ def run(
     out: Out = Path("runs"),
 ) -> int:
     """Run a protocol and verify the run with the protocol's checks."""
+    check_size(processes or 0, memories or 0)  # before a graph of that size is built
     graph = _optional_topology(
         topology, processes, seed, degree=degree, offsets=offsets, sizes=sizes, file=file, columns=columns
     )
@@ -120,14 +126,15 @@ def run(
         scaling=ScalingConfig(processes, memories, processes_per_actor, address, graph, machines, placement),
         run=RunConfig(engine, transport, schedule, seed, rounds, timeout, register_bytes, out, trace),
         faults=[
-            *parse_crashes(_with_numbers(crash, names)),
+            *parse_crash_sets(_with_numbers(crash, names), fraction),
             *parse_pauses(_with_numbers(pause, names)),
             *parse_partitions(_with_numbers(partition, names)),
             *parse_byzantine(_with_numbers(byzantine, names)),
         ],
     )
-    with _verdict_first(as_json), progress_reporter(lines=False) as report:
-        result = planned.run(lambda done, rounds: report("rounds", done, rounds))
+    is_large = engine == "ray" and (processes or (graph.n if graph is not None else 0)) > MAX_DEFAULT_ACTORS
+    with _verdict_first(as_json), progress_reporter(lines=is_large and not as_json) as report:
+        result = planned.run(lambda done, rounds: report("rounds finished", done, rounds), activity=report)
     print_command_result(result, as_json, show_result)
     defaults = RunConfig()
     ray_options = {
@@ -139,8 +146,8 @@ def run(
     if result.never_struck:
         unit = "seconds" if engine == "ray" else "delays"
         warn(
-            f"{' and '.join(result.never_struck)} never triggered, so the verdict does not cover that; use an "
-            f"earlier time (in {unit}), an operation that the run reaches, or more --rounds"
+            f"{list_faults(result.never_struck, ' and ')} never triggered, so the verdict does not cover that; "
+            f"use an earlier time (in {unit}), an operation that the run reaches, or more --rounds"
         )
     return result.exit_code
 

@@ -13,6 +13,7 @@ import hashlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, redirect_stderr, redirect_stdout, suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from io import StringIO
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -20,12 +21,12 @@ from typing import TYPE_CHECKING
 from rayrdma.clusters.needs import Needs
 from rayrdma.clusters.placement import Placement
 from rayrdma.laboratory.faults.byzantine import RENAMED_BEHAVIOURS
-from rayrdma.laboratory.faults.plan import Byzantine, Fault, MachineCrash, Partition, expand_node_faults
+from rayrdma.laboratory.faults.plan import Byzantine, CrashSet, Fault, MachineCrash, Partition, expand_node_faults
 from rayrdma.laboratory.inputs.reference import LOGS, check_protocol, resolve
 from rayrdma.laboratory.inputs.scenario import ENGINES, Scenario, check_choice, check_size
 from rayrdma.laboratory.results.recording import Recording
 from rayrdma.laboratory.results.replay import NotReproduced, Replay, explain_changed_log, load_replay
-from rayrdma.laboratory.results.result import Result
+from rayrdma.laboratory.results.result import BLOCKED, Result
 from rayrdma.laboratory.simulator.determinism import check_deterministic
 from rayrdma.laboratory.simulator.engine import SimulatedRound, simulate
 from rayrdma.model.errors import ProtocolError, UsageError
@@ -39,6 +40,10 @@ if TYPE_CHECKING:
 
 Progress = Callable[[int, int], None]
 """A progress callback. Its arguments are the number of rounds done and the total number of rounds."""
+Activity = Callable[[str, int, int], object]
+"""A callback for what a run on Ray is doing, how many parts of that are done, and how many there are."""
+MAX_COMPLETE_PROCESSES = 5000
+"""The limit for the default graph, in which all processes are neighbours."""
 
 
 @dataclass(frozen=True)
@@ -50,7 +55,7 @@ class ScalingConfig:
             protocol needs to tolerate one fault, usually 3.
         memories: the number of memories. If None, 3, or 0 for a protocol that needs none.
         processes_per_actor: the number of processes that share a Ray actor. If None, each process gets its own actor,
-            up to 16 actors.
+            up to 16 processes. Above that, each node has about one actor per core.
         address: the address of a Ray cluster. If None, use the running cluster, or start one on this host.
         machines: the number of nodes, named node0, node1 and so on. Processes and memories are assigned to them
             round-robin. If None, all nodes on Ray, and one in the simulator.
@@ -121,7 +126,7 @@ class Experiment:
         *,
         scaling: ScalingConfig | None = None,
         run: RunConfig | None = None,
-        faults: Iterable[Fault | MachineCrash] = (),
+        faults: Iterable[Fault | MachineCrash | CrashSet] = (),
     ) -> None:
         self.protocol = protocol
         self.inputs = inputs
@@ -164,29 +169,41 @@ class Experiment:
             memories = n if protocol.needs_graph else 3 * protocol.sets if protocol.needs_memories else 0
         graph = None
         if protocol.needs_graph:
-            graph = complete(n) if topology is None else _graph(protocol, topology)
-        single_node = Placement.of(len(inputs), memories, 1, self.scaling.processes_per_actor, graph=graph is not None)
+            graph = _complete_graph(n) if topology is None else _graph(protocol, topology)
+        place = partial(Placement.of, len(inputs), memories, graph=graph is not None)
+        per_actor = self.scaling.processes_per_actor
+        single_node = place(1, per_actor)
         machines = self._node_count(single_node)
+        if self.scaling.placement == "STRICT_SPREAD":  # a node gets one actor, however many cores it has
+            per_actor = len(single_node.processes[0])
         return Scenario(
             protocol=protocol,
             inputs=inputs,
             memories=memories,
-            faults=tuple(
-                expand_node_faults(self.faults, replace(single_node, machines=machines).parties() if machines else ())
-            ),
+            faults=self._expand_faults(place(machines, per_actor).parties() if machines else (), n),
             seed=self.config.seed,
             rounds=self.config.rounds,
             schedule=self.config.schedule,
             transport=self.config.transport,
             timeout=self.config.timeout,
             register_bytes=self.config.register_bytes,
-            processes_per_actor=self.scaling.processes_per_actor,
+            processes_per_actor=per_actor,
             trace=self.config.trace,
             address=self.scaling.address,
             graph=graph,
             machines=machines,
             needs=Needs(self.scaling.resources, self.scaling.labels),
         )
+
+    def _expand_faults(self, nodes: Sequence[Sequence[str]], n: int) -> tuple[Fault, ...]:
+        """Return the faults of single parties that the given ones stand for. ``nodes`` lists each node's parties."""
+        faults = [*expand_node_faults((each for each in self.faults if not isinstance(each, CrashSet)), nodes)]
+        for crash_set in self.faults:
+            if isinstance(crash_set, CrashSet):
+                from rayrdma.laboratory.inputs.crash_sets import choose_crashes  # imported late: loads NumPy
+
+                faults += choose_crashes(crash_set, faults, n, self.scaling.topology, self.config.seed)
+        return tuple(faults)
 
     def _node_count(self, actors: Placement) -> int | None:
         """Return the number of nodes that the placement strategy requires, or None to use all available nodes."""
@@ -208,9 +225,13 @@ class Experiment:
             )
         return tuple(self.inputs)
 
-    def run(self, progress: Progress | None = None) -> Result:
+    def run(self, progress: Progress | None = None, *, activity: Activity | None = None) -> Result:
         """Run the experiment, verify each round with the protocol's checks, and return the result.
 
+        Args:
+            progress: called after each round, with the number of rounds done and their total.
+            activity: on Ray, called about once a second during the set-up and a long round, with a description, the
+                number of parts done and their total. `print` will do.
         Raises:
             UsageError: the scenario is invalid.
             EnvironmentProblem: the host or cluster lacks something that a run on Ray needs.
@@ -228,7 +249,7 @@ class Experiment:
                     counted = Experiment(
                         self.protocol, self.inputs, scaling=scaling, run=self.config, faults=self.faults
                     )
-                    return counted.run(progress)
+                    return counted.run(progress, activity=activity)
         scenario = self.scenario()
         _dry_run_byzantine_log(scenario, self.config.engine)
         with (
@@ -236,7 +257,7 @@ class Experiment:
             _explain_byzantine_failure(scenario),
         ):
             if self.config.engine == "ray":
-                _run_live(scenario, recording, progress)
+                _run_live(scenario, recording, progress, activity)
             else:
                 _run_simulated(scenario, recording, progress)
         return recording.result()
@@ -296,10 +317,19 @@ def _dry_run_byzantine_log(scenario: Scenario, engine: str) -> None:
             refuse_byzantine_log(scenario, course.wrong[0].what)
 
 
-def _refers_to_node(fault: Fault | MachineCrash) -> bool:
+def _refers_to_node(fault: Fault | MachineCrash | CrashSet) -> bool:
     if isinstance(fault, Partition):
         return any(name.startswith("node") for side in fault.sides for name in side)
     return isinstance(fault, MachineCrash)
+
+
+def _complete_graph(n: int) -> Graph:
+    if n > MAX_COMPLETE_PROCESSES:
+        raise UsageError(
+            f"without a topology all {n:,} processes are neighbours, and the limit for that is "
+            f"{MAX_COMPLETE_PROCESSES:,}; select a sparse graph, as in --topology random-regular --degree 8"
+        )
+    return complete(n)
 
 
 def _graph(protocol: type[Protocol], topology: Topology) -> Graph:
@@ -383,10 +413,10 @@ def _check_deterministic(scenario: Scenario, simulated: SimulatedRound) -> None:
     check_deterministic(scenario.protocol, scenario.seed, one, other)
 
 
-def _run_live(scenario: Scenario, recording: Recording, progress: Progress | None) -> None:
+def _run_live(scenario: Scenario, recording: Recording, progress: Progress | None, activity: Activity | None) -> None:
     from rayrdma.actors.laboratory.coordinator import Coordinator  # imported late: imports Ray
 
-    with Coordinator.start(scenario) as coordinator:
+    with Coordinator.start(scenario, activity) as coordinator:
         for observation in coordinator.rounds():
             decided = recording.add(observation)
             recording.transports, recording.messages = coordinator.transports, coordinator.messages
@@ -395,6 +425,8 @@ def _run_live(scenario: Scenario, recording: Recording, progress: Progress | Non
             _report_progress(progress, recording)
             if not decided:
                 break
+        if recording.verdict == BLOCKED:
+            recording.reason = "; ".join([recording.reason, *coordinator.circumstances()])
         recording.never_struck = coordinator.never_struck()
 
 

@@ -1,6 +1,6 @@
 """Authentication of the peers of a network inbox, through ZeroMQ's authentication protocol (ZAP).
 
-Each peer's public key maps to a process number. ZeroMQ attaches that number to every message, so the receiver knows the
+Each peer's public key maps to its host's id. ZeroMQ attaches that id to every message, so the receiver knows the
 sender whatever the message claims. A peer with an unknown key is rejected before it can send anything.
 """
 
@@ -17,7 +17,7 @@ from zmq.utils import z85
 from .sockets import context
 
 SENDER = "User-Id"
-"""The ZeroMQ message property that holds the authenticated sender's process number."""
+"""The ZeroMQ message property that holds the authenticated sender's id."""
 
 
 class _Guard:
@@ -49,7 +49,7 @@ def guard(socket: Any) -> None:
 
 
 def admit(addresses: Mapping[int, str]) -> None:
-    """Allow the given processes to connect. Each is recognised by the public key in the address of its own inbox."""
+    """Allow the given hosts to connect. Each is recognised by the public key in the address of its own inbox."""
     guard = _the_guard()
     guard.numbers |= {address.rpartition("|")[2].encode(): b"%d" % number for number, address in addresses.items()}
     if not guard.thread.is_alive():

@@ -1,6 +1,6 @@
 """The ray-channel transport: memory operations as frames over Ray's object-store channels, within one node.
 
-Each (process, memory) pair has its own two channels, so that the death of one party closes no other connection.
+Each pair of a process actor and a memory actor has its own two channels, so a death closes no other connection.
 
 Ray's channel API is experimental, and only this file uses it. The design works around these behaviours:
 
@@ -73,17 +73,13 @@ class ChannelServer:
         process: the id of the process at the other end.
         requests: the channel from that process.
         replies: the channel to that process.
-        pause: the minimum number of seconds between two polls for a request. Set it if requests are not urgent.
     """
 
-    def __init__(
-        self, service: FrameHandler, process: int, requests: Channel, replies: Channel, pause: float = 0.0
-    ) -> None:
+    def __init__(self, service: FrameHandler, process: int, requests: Channel, replies: Channel) -> None:
         self._requests = requests
         self._replies = replies
         self._service = service
         self._process = process
-        self._pause = pause
         self._closing = False
         self._thread = threading.Thread(target=self._serve, name=f"p{process}", daemon=True)
         self._thread.start()
@@ -106,7 +102,7 @@ class ChannelServer:
                 frame: bytes = self._requests.read(timeout=0)
                 return frame
             except RayChannelTimeoutError:
-                pause = max(self._pause, min((time.monotonic() - since) / 8, MAX_SERVER_POLL_INTERVAL_S))
+                pause = min((time.monotonic() - since) / 8, MAX_SERVER_POLL_INTERVAL_S)
                 if pause < _MIN_SLEEP_S:
                     os.sched_yield()
                 else:

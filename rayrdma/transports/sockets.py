@@ -1,7 +1,7 @@
 """ZeroMQ sockets. Network traffic is encrypted with CurveZMQ, so only a peer that knows the address can connect.
 
 A network address is ``tcp://host:port|key``, where the key is the listener's public key. The connecting side has a key
-too. A process that sends messages always uses the same key and is identified by it. Other clients use a new key for
+too. A host that sends messages always uses the same key and is identified by it. Other clients use a new key for
 each connection, and identify themselves with a secret, which the encryption protects.
 """
 
@@ -23,7 +23,7 @@ does not finish.
 def context() -> Any:
     """Return the shared ZeroMQ context, with its socket limit raised to the maximum.
 
-    There is a socket for every pair of protocol processes, and many of those can share one OS process.
+    Over verbs, each connection to a memory has a socket, and many of those can share one OS process.
     """
     shared: Any = zmq.Context.instance()
     shared.set(zmq.MAX_SOCKETS, shared.get(zmq.SOCKET_LIMIT))
@@ -59,8 +59,13 @@ def listen(socket: Any, endpoint: str, key: str = "") -> str:
     return f"{socket.get(zmq.LAST_ENDPOINT).decode()}{public}"
 
 
-def connect(socket: Any, address: str, key: str = "") -> None:
-    """Connect to an address, whose listener may start later. Use the private ``key``, or a new one if it is empty."""
+def connect(socket: Any, address: str, key: str = "", may_lose: bool = True) -> None:
+    """Connect to an address, whose listener may start later.
+
+    Args:
+        key: the private key; a new one is generated if it is empty.
+        may_lose: whether to replace a connection whose peer is silent, and lose what is in flight on it.
+    """
     endpoint, _, server = address.partition("|")
     if server:
         private = (key or new_key()).encode()
@@ -68,7 +73,7 @@ def connect(socket: Any, address: str, key: str = "") -> None:
         socket.set(zmq.CURVE_PUBLICKEY, zmq.curve_public(private))
         socket.set(zmq.CURVE_SECRETKEY, private)
         # Reconnect quickly, because a network partition may end soon. The kernel's own retries back off to a minute.
-        socket.set(zmq.HEARTBEAT_IVL, RECONNECT_TIMEOUT_MS)
+        socket.set(zmq.HEARTBEAT_IVL, RECONNECT_TIMEOUT_MS if may_lose else 0)
         socket.set(zmq.CONNECT_TIMEOUT, RECONNECT_TIMEOUT_MS)
         socket.set(zmq.HANDSHAKE_IVL, HANDSHAKE_MS)
     _choose_family(socket, endpoint)

@@ -8,6 +8,7 @@ _LABORATORY = {
     "protocols and transports": "test_protocols.py::test_rounds_decide_in_the_delays_of_the_common_case",
     "a user's protocol": "test_own_protocol.py::test_from_a_file",
     "graphs": "test_graphs.py::test_two_survivors_of_ten_decide_on_the_petersen_graph",
+    "a thousand processes": "test_thousand.py::test_all_kinds_of_fault_together",
     "grouped processes": "test_shared_actors.py::test_the_crash_of_a_packed_process_stops_it_alone",
     "crashed memories": "test_kills.py::test_one_killed_memory_of_three_changes_nothing_and_two_block",
     "pauses": "test_kills.py::test_a_planned_pause",

@@ -6,7 +6,6 @@ import threading
 import time
 from typing import Any
 
-import pytest
 from ray.exceptions import RayChannelError, RayChannelTimeoutError
 
 from rayrdma.transports.ray_channel import MAX_FAST_POLLS, ChannelEnd, ChannelServer
@@ -39,17 +38,15 @@ class Silent:
         self.closed = True
 
 
-def serve(requests: Any, pause: float) -> ChannelServer:
+def serve(requests: Any) -> ChannelServer:
     memory: Any = None
-    return ChannelServer(memory, 0, requests, Silent(), pause)
+    return ChannelServer(memory, 0, requests, Silent())
 
 
-@pytest.mark.sampled
-@pytest.mark.parametrize("pause", [0.0, 0.001])
-def test_a_memory_whose_process_is_silent_looks_less_and_less_often(pause: float) -> None:
+def test_a_memory_whose_process_is_silent_looks_less_and_less_often() -> None:
     requests = Silent()
     start = time.monotonic()
-    server = serve(requests, pause)
+    server = serve(requests)
     assert requests.enough.wait(60)
     waited = time.monotonic() - start
     server.close()

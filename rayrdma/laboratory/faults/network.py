@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from .plan import Fault, Partition
 
@@ -16,17 +16,42 @@ class Network:
 
     def __init__(self, faults: Iterable[Fault] = ()) -> None:
         self.partitions = tuple(fault for fault in faults if isinstance(fault, Partition))
+        self._sides = [
+            {party: side for side, parties in enumerate(cut.sides) for party in parties} for cut in self.partitions
+        ]
 
     def __bool__(self) -> bool:
         return bool(self.partitions)
 
+    def sides_of(self, party: str) -> tuple[int | None, ...]:
+        """Return a party's side in each partition, or None where it is on no side."""
+        return tuple(sides.get(party) for sides in self._sides)
+
+    def _affecting(self, one: str, other: str) -> Iterator[Partition]:
+        """Yield the partitions that `Partition.parts` selects, in a time that does not grow with their sides."""
+        for cut, sides in zip(self.partitions, self._sides, strict=True):
+            if one in sides and other in sides and sides[one] != sides[other] and (sides[other] or not cut.one_way):
+                yield cut
+
+    def may_part(self, one: str, other: str) -> bool:
+        """Return whether any partition ever affects the traffic between two parties."""
+        return any(self._affecting(one, other)) or any(self._affecting(other, one))
+
+    def separates(self, these: Iterable[int], those: Collection[int], now: float) -> bool:
+        """Return whether none of these processes can exchange messages with any of those, of which there are some."""
+        if not (self.partitions and those):
+            return False
+        # One process stands for all that are on the same sides.
+        ones, others = ({self.sides_of(f"p{id}"): f"p{id}" for id in group}.values() for group in (these, those))
+        return not any(self.hears(one, other, now) and self.hears(other, one, now) for one in ones for other in others)
+
     def extra_latency(self, one: str, other: str, now: float) -> float:
         """Return the extra latency of a message sent from ``one`` to ``other`` at time ``now``."""
-        return max((cut.late(now) for cut in self.partitions if cut.parts(one, other)), default=0.0)
+        return max((cut.late(now) for cut in self._affecting(one, other)), default=0.0)
 
     def hears(self, one: str, other: str, now: float) -> bool:
         """Return whether ``one`` can receive from ``other`` at time ``now``. A link that is only slow still counts."""
-        return not any(cut.slow is None and cut.late(now) and cut.parts(other, one) for cut in self.partitions)
+        return not any(cut.slow is None and cut.late(now) for cut in self._affecting(other, one))
 
     def leader(self, process: int, up: Sequence[int], now: float) -> int:
         """Return the leader as ``process`` sees it: the first of the live processes ``up`` that it can receive from.

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import math
 import re
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, fields, replace
 from typing import Any
@@ -238,7 +239,7 @@ class Partition:
         _refuse_text(self)
         if any(isinstance(side, str) or not all(isinstance(party, str) for party in side) for side in self.sides):
             raise UsageError('each side of a partition is a tuple of names, as in (("p0",), ("p1", "node2"))')
-        named = [party for side in self.sides for party in side]
+        named = Counter(party for side in self.sides for party in side)
         if len(self.sides) < 2 or not all(self.sides):
             raise UsageError(f"fault {self}: a partition needs at least two sides, as in p0,m0|p1,p2,m1,m2@1-4")
         if self.one_way and len(self.sides) > 2:
@@ -248,7 +249,7 @@ class Partition:
                 raise UsageError(
                     f"fault {self}: {party!r} is not a valid name; use p0 (a process), m0 (a memory) or node0"
                 )
-            if named.count(party) > 1:
+            if named[party] > 1:
                 raise UsageError(f"fault {self} names {party} twice; list it only once")
         if not 0 <= self.at < self.until < math.inf:
             raise UsageError(
@@ -293,9 +294,34 @@ class MachineCrash:
         return f"node{self.machine}@{self.at:g}"
 
 
+@dataclass(frozen=True)
+class CrashSet:
+    """A crash of many processes, which are chosen from the run's seed as in ``rayrdma scale``. Their memories survive.
+
+    Args:
+        choice: ``random`` chooses among the processes that have no other crash and are not Byzantine. ``worst`` needs a
+            topology, and searches for the survivors that reach the fewest memories, so a worse set may exist.
+        fraction: the fraction of all processes that crash. With ``worst``, None means as many as the graph is known to
+            tolerate.
+        at: the time of the crashes, or an `After` trigger, for which each process counts its own operations.
+    """
+
+    choice: str
+    fraction: float | None = None
+    at: float | After = 0.0
+
+    def __post_init__(self) -> None:
+        _refuse_text(self)
+        if self.choice not in ("random", "worst"):
+            raise UsageError(f'a set of crashes is "random" or "worst", not {self.choice!r}')
+        if self.choice == "random" and self.fraction is None:
+            raise UsageError("random crashes need the fraction of the processes that crash, as in random:0.6")
+
+
 Fault = Crash | Restart | Pause | Byzantine | LostCompletion | ClockSkew | Partition
 
 _CRASH = re.compile(r"([pm])(\d+)@(?:([a-z]+):(\d+)|(\d+(?:\.\d+)?))")
+_CRASH_SET = re.compile(r"(random|worst)(?::(\d*\.?\d+))?(?:@(?:([a-z]+):(\d+)|(\d+(?:\.\d+)?)))?")
 _RESTART = re.compile(r"p(\d+)@(\d+(?:\.\d+)?):restart(?::(\d+))?")
 _MACHINE = re.compile(r"node(\d+)@(\d+(?:\.\d+)?)")
 _PAUSE = re.compile(r"p(\d+)@(\d+(?:\.\d+)?)-(\d+(?:\.\d+)?)")
@@ -321,11 +347,32 @@ def parse_crashes(text: str) -> list[Crash | Restart | MachineCrash]:
         if match is None:
             raise UsageError(
                 f"{part!r} is not a crash; write p0@write:2 (after an operation), m2@0 (at a time), p1@4:restart "
-                "(a restart) or node1@3 (a whole node)"
+                "(a restart), node1@3 (a whole node) or random:0.6@0 (a fraction of the processes)"
             )
         kind, number, operation, count, time = match.groups()
         at: float | After = After(operation, int(count)) if operation else float(time)
         crashes.append(Crash(process=int(number), at=at) if kind == "p" else Crash(memory=int(number), at=at))
+    return crashes
+
+
+def parse_crash_sets(text: str, fraction: float | None) -> list[Crash | Restart | MachineCrash | CrashSet]:
+    """Parse what `parse_crashes` does, and sets such as ``worst`` or ``random:0.1@swap:3``.
+
+    Args:
+        fraction: that of the sets which state none.
+    """
+    crashes: list[Crash | Restart | MachineCrash | CrashSet] = []
+    is_fraction_used = False
+    for part in text.split(","):
+        if (match := _CRASH_SET.fullmatch(part.strip())) is None:
+            crashes += parse_crashes(part)
+            continue
+        choice, own_fraction, operation, count, time = match.groups()
+        at: float | After = After(operation, int(count)) if operation else float(time or 0)
+        crashes.append(CrashSet(choice, float(own_fraction) if own_fraction else fraction, at))
+        is_fraction_used |= not own_fraction
+    if fraction is not None and not is_fraction_used:
+        raise UsageError("--fraction needs --crash random or --crash worst, without a fraction of its own")
     return crashes
 
 

@@ -157,7 +157,8 @@ def check_size(processes: int, memories: int) -> None:
     """Raise UsageError if there are too many processes or memories. Call this before creating any of them."""
     if max(processes, memories) > MAX_PARTIES_PER_RUN:
         raise UsageError(
-            f"{max(processes, memories):,} processes or memories are too many; the limit is {MAX_PARTIES_PER_RUN:,}"
+            f"{max(processes, memories):,} processes or memories are too many; the limit is {MAX_PARTIES_PER_RUN:,}, "
+            "so use fewer, or `rayrdma scale` for Hybrid Ben-Or"
         )
 
 

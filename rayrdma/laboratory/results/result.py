@@ -13,6 +13,7 @@ import msgspec
 
 from rayrdma.installed import versions  # noqa: F401  (releases offered it here)
 from rayrdma.laboratory.checks.observation import Observation, Violation
+from rayrdma.laboratory.faults.listing import MAX_FULL_LIST, list_parties
 from rayrdma.model.tasks import Shortfall
 
 DECIDED, DONE, VIOLATED, BLOCKED, UNKNOWN = "decided", "done", "violated", "blocked", "unknown"
@@ -155,24 +156,45 @@ def judge(observation: Observation, violations: list[Violation], ended: bool) ->
     if last:
         return DECIDED, f"{last} slots were decided, and every request was answered"
     values = sorted({repr(decided.value) for decided in observation.decisions})
-    absent = "".join(f"; p{process} {why}" for process, why in observation.absent.items())
+    absent = "".join(f"; {each}" for each in _describe_absences(observation.absent))
     decided = f"{len(observation.decisions)} of {observation.n} processes decided"
     return DECIDED, f"{decided} {' and '.join(values)}{absent}"
 
 
 MAX_LISTED_WAITERS = 5
 """At most this many processes with the same wait are listed individually. A larger group is shown as a count."""
+MAX_LISTED_WAITS = 4
+"""If many processes wait, only this many of the most common waits are listed."""
+
+
+def _group_by_text(texts: Mapping[int, str]) -> dict[str, list[int]]:
+    groups: dict[str, list[int]] = {}
+    for id, text in texts.items():
+        groups.setdefault(text, []).append(id)
+    return groups
+
+
+def _describe_absences(absent: Mapping[int, str]) -> Iterator[str]:
+    for why, ids in _group_by_text(absent).items():
+        if len(ids) <= MAX_FULL_LIST:
+            yield from (f"p{id} {why}" for id in ids)
+        else:
+            yield f"each of {list_parties([f'p{id}' for id in ids])} {why}"
 
 
 def _describe_waits(undecided: Mapping[int, str]) -> Iterator[str]:
-    waiting: dict[str, list[int]] = {}
-    for id, what in undecided.items():
-        waiting.setdefault(what, []).append(id)
-    for what, (first, *others) in waiting.items():
-        if len(others) < MAX_LISTED_WAITERS:
+    groups = [*_group_by_text(undecided).items()]
+    is_long = len(undecided) > MAX_FULL_LIST and len(groups) > MAX_LISTED_WAITS
+    if is_long:
+        # An unmet quorum explains the most, even if only the leader reports it.
+        groups.sort(key=lambda group: (not isinstance(group[0], Shortfall), -len(group[1])))
+    for what, (first, *others) in groups[: MAX_LISTED_WAITS if is_long else None]:
+        if len(others) < (1 if is_long else MAX_LISTED_WAITERS):
             yield from (f"p{id} {_wait(what)}" for id in (first, *others))
         else:
             yield f"p{first} and {len(others)} more: {what}"
+    if is_long:
+        yield f"{sum(len(ids) for _, ids in groups[MAX_LISTED_WAITS:])} more with other waits"
 
 
 def _wait(what: str) -> str:

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from rich.console import Console
 
+from rayrdma.laboratory.faults.listing import MAX_FULL_LIST, list_briefly, list_faults, list_parties
 from rayrdma.terminal import REDIRECTED_WIDTH_COLUMNS, console, grid, print_indented, show_facts
 
 from .folder import full_path
@@ -52,18 +53,19 @@ def _result_rows(result: Result) -> Iterator[tuple[str, str]]:
     if result.topology is not None:
         yield "topology", result.topology
     if result.names:
-        yield "names", ", ".join(f"{process} = {name}" for process, name in result.names.items())
+        yield "names", list_briefly([f"{process} = {name}" for process, name in result.names.items()])
     yield "rounds", f"{result.rounds}, seed {result.seed}"
-    faults = (f"{fault} (never triggered)" if fault in result.never_struck else fault for fault in result.faults)
-    yield "faults", ", ".join(faults) or "none"
+    never_struck = set(result.never_struck)
+    faults = [f"{fault} (never triggered)" if fault in never_struck else fault for fault in result.faults]
+    yield "faults", list_faults(faults) or "none"
     if result.promises:
         yield "note", result.promises
     if result.signatures:
-        used = "; ".join(f"{name} {used['made']} and {used['verified']}" for name, used in result.signatures.items())
-        yield "signatures", f"made and verified: {used}"
+        used = [f"{name} {used['made']} and {used['verified']}" for name, used in result.signatures.items()]
+        yield "signatures", f"made and verified: {list_briefly(used, '; ')}"
     if refused := result.refused_by_devices:
         count = format_count(sum(refused.values()), "operation")
-        whose = ", ".join(name if len(refused) == 1 else f"{name} {rejected}" for name, rejected in refused.items())
+        whose = list_briefly([name if len(refused) == 1 else f"{name} {each}" for name, each in refused.items()])
         yield "refused", f"{count} by devices ({whose})"
     carriers = [f"{name} for {count} pairs" for name, count in result.transports.items()] or ["no memory"]
     if result.queue_pairs:
@@ -79,9 +81,11 @@ def _result_rows(result: Result) -> Iterator[tuple[str, str]]:
 
 def _decision_rows(result: Result) -> Iterator[tuple[str, str]]:
     """Yield the rows that show which processes decided which value, and after how many delays."""
-    for value in dict.fromkeys(map(repr, result.decisions.values())):
-        deciders = [process for process, decided in result.decisions.items() if repr(decided) == value]
-        yield "decision", f"{value} by {', '.join(deciders)}"
+    deciders: dict[str, list[str]] = {}
+    for process, value in result.decisions.items():
+        deciders.setdefault(repr(value), []).append(process)
+    rows = [f"{value} by {list_parties(processes)}" for value, processes in deciders.items()]
+    yield from (("decision", row) for row in (rows if len(rows) <= MAX_FULL_LIST else [list_briefly(rows, "; ")]))
     if result.first_decision_delays is not None:
         trips = round_trips(result.first_decision_delays)
         yield (
@@ -96,7 +100,8 @@ def _describe_nodes(result: Result) -> str:
     The second part is omitted for a shared-memory graph, where it depends on which processes survive.
     """
     at = {name: f" ({address})" for name, address in result.addresses.items()}
-    lines = [f"{name}{at.get(name, '')}: {' '.join(parties)}" for name, parties in result.machines.items()]
+    lines = [f"{name}{at.get(name, '')}: {list_parties(parties, ' ')}" for name, parties in result.machines.items()]
+    lines = [list_briefly(lines, "; ")]
     if result.needed:
         lines.append(f"the loss of {' or '.join(result.needed)} exceeds the protocol's tolerance")
     elif result.topology is None:
@@ -106,7 +111,7 @@ def _describe_nodes(result: Result) -> str:
 
 def _log_rows(result: Result) -> Iterator[tuple[str, str]]:
     """Yield the rows for a replicated log: the slots that each process applied, and the delays per slot."""
-    applied = ", ".join(f"{name}: {slot}" for name, slot in result.slots.items())
+    applied = list_briefly([f"{name}: {slot}" for name, slot in result.slots.items()])
     yield "log", f"{format_count(max(result.slots.values()), 'slot')}; applied by {applied}"
     if delays := result.round_log[-1].slots:
         yield "delays", f"p50 {percentile(delays, 50)}, at most {max(delays)} from a slot's proposal to its decision"

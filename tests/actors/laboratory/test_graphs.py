@@ -95,7 +95,7 @@ def test_the_owner_of_a_memory_is_killed_and_its_neighbours_go_on_with_it(on_ray
 
 @pytest.mark.slow
 def test_a_memory_refuses_whoever_is_no_neighbour(on_ray: str) -> None:
-    """It is the memory's side that refuses: whoever is no neighbour does try, and finds a nak."""
+    """Whoever is no neighbour has no connection, and gets a NAK all the same."""
     ring = make_topology("ring", processes=6)
     scaling = ScalingConfig(topology=ring, processes_per_actor=3)
     result = Experiment(Trespasser, [1] * 6, scaling=scaling, run=RunConfig("ray", "ray-channel")).run()

@@ -7,16 +7,16 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import pytest
 import zmq
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from rayrdma.actors.process.omega import MessageBoard
+from rayrdma.actors.laboratory.host.channel import Bundle, HostChannel, Parcel
+from rayrdma.actors.laboratory.host.detector import HostBoard
 from rayrdma.model.operations import COMPARE_AND_SWAP, READ, READ_RANGE, READ_REGION, WRITE
 from rayrdma.model.permissions import everyone, exclusive_write_to_caller, exclusive_writer
-from rayrdma.model.regions import ENCODE, Record, Region
+from rayrdma.model.regions import ENCODE, Region
 from rayrdma.transports.links import Inbox, Outbox
 from rayrdma.transports.service import MemoryService, as_bytes
 from rayrdma.transports.shm import Segment, ShmConnection
@@ -86,16 +86,12 @@ def test_a_swap_of_no_sense_is_refused(argument: Any) -> None:
     assert ask(services, 0, READ_REGION, "free", 0, None).value == [None, None]
 
 
-class Word(Record, frozen=True):
-    text: str
-
-
 @pytest.fixture(scope="module")
 def wire() -> Iterator[tuple[Inbox, Outbox, Any]]:
     """An inbox, somebody who sends it messages, and somebody who sends it anything."""
     with tempfile.TemporaryDirectory(dir="/tmp") as folder:
         endpoint = f"ipc://{Path(folder) / 'inbox'}"
-        inbox, outbox = Inbox(endpoint, 2), Outbox(1, {0: endpoint})
+        inbox, outbox = Inbox(endpoint), Outbox(1, {0: endpoint})
         stranger = zmq.Context.instance().socket(zmq.PUSH)
         stranger.set(zmq.LINGER, 0)
         stranger.connect(endpoint)
@@ -105,44 +101,37 @@ def wire() -> Iterator[tuple[Inbox, Outbox, Any]]:
         inbox.close()
 
 
-def receive(inbox: Inbox) -> Any:
+framed = st.tuples(st.integers(-1, 3), anything).map(ENCODE)
+garbage = st.lists(frames | framed, min_size=1, max_size=2)
+WORST = [DEEP, b"", b"\x92\x01" + DEEP, b"\x92\x01" + BAD_TEXT, BAD_TEXT]
+INSTANCE = 123_456_789
+
+
+def receive(inbox: Inbox, take: Any) -> Any:
     for _ in range(1000):
-        if (envelope := inbox.receive()) is not None:
-            return envelope
+        if found := take():
+            return found
         inbox.wait(0.01)
     raise AssertionError("nothing came")
 
 
-numbered = st.tuples(st.integers(-1, 3), st.integers(-1, 4), st.integers(0, 9), anything)
-
-
-@given(sent=st.lists(frames, min_size=1, max_size=2))
-@example(sent=[DEEP, b"", b"\x94\x01\x01\x01" + DEEP, BAD_TEXT])
-def test_an_inbox_ignores_what_is_no_message(wire: tuple[Inbox, Outbox, Any], sent: list[bytes]) -> None:
+@given(sent=garbage)
+@example(sent=WORST)
+def test_a_host_ignores_what_is_no_message(wire: tuple[Inbox, Outbox, Any], sent: list[bytes]) -> None:
     inbox, outbox, stranger = wire
-    instance = inbox.instance + 1
-    inbox.start(instance)
-    for frame in sent:
+    channel = HostChannel(inbox, outbox)
+    channel.start(INSTANCE, ())
+    parcels = [Parcel(1, [0], 5, b"here")]
+    for frame in (*sent, ENCODE((1, Bundle(INSTANCE, 0, parcels)))):
         stranger.send(frame)
-    outbox.send(0, instance, 5, Word("here"))
-    while True:
-        envelope = receive(inbox)  # others may be messages by chance, of this instance
-        if (envelope.sender, envelope.depth) == (1, 5):
-            break
-    assert msgspec.msgpack.decode(envelope.payload, type=Word) == Word("here")
+    assert receive(inbox, channel.receive) == (1, parcels)
 
 
-@given(sent=st.lists(frames | numbered.map(ENCODE), min_size=1, max_size=2))
-@example(sent=[ENCODE((0, 1, 0, None))[:-1] + BAD_TEXT, b"\x94\x00\x01\x01" + DEEP])
+@given(sent=garbage)
+@example(sent=WORST)
 def test_heartbeats_ignore_what_is_none(wire: tuple[Inbox, Outbox, Any], sent: list[bytes]) -> None:
     inbox, outbox, stranger = wire
-    inbox.start(0)
-    board = MessageBoard(1, 2, inbox, outbox)
-    for frame in sent:
+    board = HostBoard([[0], range(1, 501)], 0, bytearray(1), inbox, outbox)
+    for frame in (*sent, ENCODE((1, (7, bytes(500))))):
         stranger.send(frame)
-    board.show(1)
-    for _ in range(1000):
-        if board.look().get(1, -1) >= 1:
-            return
-        inbox.wait(0.01)
-    raise AssertionError("a heartbeat was lost")
+    assert receive(inbox, board.look) == {1: 7}

@@ -7,13 +7,13 @@ import json
 import tempfile
 import time
 from collections.abc import Iterator
+from functools import partial
 from typing import Any
 
 import pytest
 from rich.console import Console
 
-from rayrdma.actors.laboratory.hosted_process import MemoryConnections
-from rayrdma.actors.laboratory.loop import ProcessLoop
+from rayrdma.actors.laboratory.host.process_group import ProcessGroup
 from rayrdma.actors.laboratory.wiring import InstanceReport, Wiring, observe
 from rayrdma.laboratory.faults.byzantine import BEHAVIOURS
 from rayrdma.laboratory.faults.plan import Byzantine
@@ -81,14 +81,11 @@ def folder() -> Iterator[str]:
 def test_a_report_counts_the_refusals_of_its_round(folder: str) -> None:
     scenario = Scenario(Knocking, ("v0", "v1"), 2)
     memories = [Memory(scenario.regions()) for _ in range(scenario.memories)]
-    loop = ProcessLoop(Wiring.of(scenario, folder), [0, 1], "127.0.0.1")
+    loop = ProcessGroup(Wiring.of(scenario, folder), [0, 1], "127.0.0.1")
     try:
-        for id, seat in loop._hosted.items():
-            seat.connections = [
-                MemoryConnections(ThroughDevice(memory, id), ThroughDevice(memory, id)) for memory in memories
-            ]
-        listens = loop.listens()
-        loop.connect_peers(listens["inboxes"], listens["pulses"], listens["keys"], {})
+        for number, memory in enumerate(memories):
+            loop.connections.add(number, partial(ThroughDevice, memory))
+        loop.connect_peers([loop.as_peer()], {})
         for instance in (1, 2, 3):
             reports = loop.run_round(instance, 30.0, time.perf_counter_ns())
             assert [report.refused_by_devices for report in reports] == [0, 4]

@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-import tempfile
-import time
-from dataclasses import replace
+import pytest
 
-from rayrdma.actors.laboratory.loop import ProcessLoop
-from rayrdma.actors.laboratory.wiring import Wiring
 from rayrdma.laboratory.faults.behaviour import Behaviour
 from rayrdma.laboratory.faults.byzantine.generic import Noise
 from rayrdma.laboratory.faults.plan import Byzantine
@@ -16,6 +12,7 @@ from rayrdma.laboratory.simulator.kernel import Kernel
 from rayrdma.laboratory.simulator.schedule import Constant
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Value
+from tests.actors.laboratory.hosts import decisions
 
 
 class Listening(Protocol):
@@ -51,13 +48,7 @@ def test_the_simulator_tells_the_true_sender() -> None:
     assert {decided.process: decided.value for decided in kernel.decisions}[1] == "p0: I am p2"
 
 
-def test_a_network_tells_the_true_sender() -> None:
-    with tempfile.TemporaryDirectory(prefix="rr-", dir="/tmp") as folder:
-        loop = ProcessLoop(replace(Wiring.of(SCENARIO, folder), tcp=True), [0, 1, 2], "127.0.0.1")
-        try:
-            listens = loop.listens()
-            loop.connect_peers(listens["inboxes"], listens["pulses"], listens["keys"], {})
-            reports = loop.run_round(1, 30.0, time.perf_counter_ns())
-        finally:
-            loop.close()
-    assert reports[1].value == "p0: I am p2"
+@pytest.mark.parametrize("tcp", [False, True])
+@pytest.mark.parametrize("groups", [[[0, 1, 2]], [[0, 2], [1]]], ids=["one host", "two hosts"])
+def test_a_live_run_tells_the_true_sender(groups, tcp) -> None:
+    assert decisions(SCENARIO, *groups, tcp=tcp)[1] == "p0: I am p2"

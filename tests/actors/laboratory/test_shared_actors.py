@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import pytest
+import ray
 
 from rayrdma.actors.laboratory.coordinator import Coordinator
 from rayrdma.laboratory.checks.registry import check
 from rayrdma.laboratory.faults.plan import After, Crash, Pause
 from rayrdma.laboratory.inputs.scenario import Scenario
-from rayrdma.model.errors import UsageError
 from rayrdma.protocols import Paxos, ProtectedMemoryPaxos
 
 pytestmark = pytest.mark.live
@@ -42,10 +42,11 @@ def test_the_crash_of_a_packed_process_stops_it_alone(on_ray: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_packed_process_can_not_be_stopped_alone(on_ray: str) -> None:
-    scenario = Scenario(ProtectedMemoryPaxos, FOUR, 3, (Pause(process=1, at=1, until=2),), processes_per_actor=2)
-    with pytest.raises(UsageError, match=r"^fault p1@1-2: .*--processes-per-actor 1$"), Coordinator.start(scenario):
-        pass
+def test_a_packed_process_is_paused_alone(on_ray: str) -> None:
+    scenario = Scenario(ProtectedMemoryPaxos, FOUR, 3, (Pause(process=0, at=0, until=2),), processes_per_actor=2)
+    with Coordinator.start(scenario) as coordinator:
+        observation = coordinator.run_round(1)
+    assert [(decided.process, decided.value) for decided in observation.decisions][::3] == [(1, "b"), (0, "b")]
 
 
 @pytest.mark.slow
@@ -54,7 +55,7 @@ def test_twenty_processes_are_packed_by_default(on_ray: str) -> None:
     with Coordinator.start(Scenario(ProtectedMemoryPaxos, values, 3, transport="shm")) as coordinator:
         assert coordinator.transports == {"shm": 60}
         pids = coordinator.pids()
-        assert len({pids[f"p{process}"] for process in range(20)}) == 10
+        assert len({pids[f"p{process}"] for process in range(20)}) == min(2, ray.cluster_resources()["CPU"])
         for instance in range(1, 6):
             observation = coordinator.run_round(instance)
             assert check(observation) == []

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rayrdma.actors.laboratory.partitions import LiveNetwork, PartitionedConnection
+from rayrdma.actors.laboratory.host.partitions import LiveNetwork, PartitionedConnection
 from rayrdma.clusters.placement import Placement
 from rayrdma.laboratory.experiment import Experiment, RunConfig, ScalingConfig, replay
 from rayrdma.laboratory.faults.network import Network
@@ -165,7 +165,7 @@ def test_one_way_an_operation_takes_effect_if_its_request_gets_through(cut: str,
     network = LiveNetwork(cuts)
     network.begin()
     memory = Mock(**{"post.return_value": ACK})
-    link = PartitionedConnection(memory, network, 0, 0)
+    link = PartitionedConnection(memory, network, 0, 0, Mock())
     assert link.post(Mock()) is link.poll() is PENDING
     assert memory.post.called == takes_effect
 

@@ -20,13 +20,12 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
 
 from rayrdma.actors.laboratory.devices import shared_device, why_no_device
-from rayrdma.actors.laboratory.hosted_process import DevicePorts, MemoryConnections
-from rayrdma.actors.laboratory.loop import ProcessLoop
+from rayrdma.actors.laboratory.host.process_group import ProcessGroup
+from rayrdma.actors.laboratory.memory_layout import MemoryLayout
 from rayrdma.actors.laboratory.wiring import InstanceReport, Wiring, observe
 from rayrdma.laboratory.checks.observation import Observation
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.transports.verbs.agent import VerbsMemory
-from rayrdma.transports.verbs.connection import VerbsConnection
 from rayrdma.transports.verbs.handshake import Keys
 from tests.transports.parity.live import die_with_parent
 
@@ -132,43 +131,35 @@ class Host:
     """A memory: what its agent does, at an address of this host. The device does the rest."""
 
     def __init__(self, wiring: Wiring, number: int, known: Mapping[int, str], address: str = HERE) -> None:
-        by_secret = {secret: process for process, secret in known.items()}
-        self._memories = {
-            part: VerbsMemory(shared_device(), address, regions, by_secret, n=wiring.scenario.n)
-            for part, regions in wiring.parts_of(number).items()
-        }
-        for part, memory in self._memories.items():
-            if part < 0:
-                memory.reset(0)
+        layout = MemoryLayout(wiring.scenario)
+        self._users = layout.users(number)
+        ranks = {known[process]: rank for rank, process in enumerate(self._users)}
+        self._memory = VerbsMemory(shared_device(), address, layout.regions(number), ranks)
 
     def agents(self) -> list[str]:
-        """Where its parts are asked."""
-        return [memory.address for memory in self._memories.values()]
+        """Where it is asked."""
+        return [self._memory.address]
 
     def reset(self, instance: int) -> None:
         """A new instance of the protocol."""
-        for part, memory in self._memories.items():
-            if part >= 0:
-                memory.reset(instance)
+        self._memory.reset(instance)
 
     def keys(self, process: int, region: str) -> Keys:
         """What the agent tells this process, and no other one."""
-        (memory,) = (memory for part, memory in self._memories.items() if part >= 0)
-        held = memory._writing[process, region].registration
+        held = self._memory._writing[self._users.index(process), region].registration
         assert held is not None
-        return Keys(memory._parts[region].memory.address, 0, held.key)
+        return Keys(self._memory._parts[region].memory.address, 0, held.key)
 
     def queue_pairs(self) -> int:
         """How many there are towards all processes."""
-        return sum(memory.queue_pairs for memory in self._memories.values())
+        return self._memory.queue_pairs
 
     def close(self) -> None:
         """Give everything back."""
-        for memory in self._memories.values():
-            memory.close()
+        self._memory.close()
 
 
-class Member(ProcessLoop):
+class Member(ProcessGroup):
     """A process, in the loop that steps it in an actor."""
 
     def __init__(self, wiring: Wiring, id: int) -> None:
@@ -177,21 +168,13 @@ class Member(ProcessLoop):
         self._round: Future[list[InstanceReport]] | None = None
 
     def dial(self, agents: Sequence[Sequence[str]], secret: str) -> None:
-        """Connect to every part of every memory; beyond its reach, too, for whoever tries it there."""
-        (seat,) = self._hosted.values()
-        seat.ports = ports = DevicePorts(secret)
-        for memory, endpoints in enumerate(agents):
-            parts = self._wiring.parts_of(memory).items()
-            protocol, *pulse = [
-                ports.connect(seat.id, part, endpoint, regions, self._scenario.n)
-                for (part, regions), endpoint in zip(parts, endpoints, strict=True)
-            ]
-            seat.connections.append(MemoryConnections(protocol, pulse[0] if pulse else None))
+        """Connect to every memory in its reach."""
+        for memory in self.connections.users:
+            self.connections.add_verbs(memory, agents[memory][0], lambda _: secret)
 
     def begin_round(self, instance: int, timeout: float, epoch_ns: int) -> None:
         """Start a round, and go on taking calls."""
         self._round = self._rounds.submit(self.run_round, instance, timeout, epoch_ns)
-        self._round.add_done_callback(lambda _: self._settle(instance))
 
     def reports(self) -> list[InstanceReport]:
         """Return when the round is over."""
@@ -200,9 +183,8 @@ class Member(ProcessLoop):
 
     def looks(self) -> dict[str, Any]:
         """What its connections know about themselves."""
-        (seat,) = self._hosted.values()
-        connections = [dialled.protocol for dialled in seat.connections]
-        assert all(isinstance(connection, VerbsConnection) for connection in connections)
+        connections = self.connections.of[self._ids[0]].values()
+        assert all(connection.transport == "verbs" for connection in connections)
         return {
             "lost": [connection.lost for connection in connections],
             "refused": [connection.refused for connection in connections],
@@ -232,16 +214,13 @@ class Fleet:
             for process in range(scenario.n):
                 self.processes[process] = Fork(Member, wiring, process)
             agents = list(self._ask(self.memories, "agents").values())
-            listens = self._ask(self.processes, "listens").values()
-            inboxes, pulses, keys = (
-                {process: what for each in listens for process, what in each[kind].items()}
-                for kind in ("inboxes", "pulses", "keys")
-            )
+            peers = list(self._ask(self.processes, "as_peer").values())
             for process, fork in self.processes.items():
                 fork.begin("dial", agents, own[process])
             for fork in self.processes.values():
                 fork.result()
-            self._ask(self.processes, "connect_peers", inboxes, pulses, keys, {})
+            self._ask(self.processes, "connect_peers", peers, {})
+            self._ask(self.processes, "await_peers")
             self._ask(self.processes, "beat")
         except BaseException:
             self.close()

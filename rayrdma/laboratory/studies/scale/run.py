@@ -16,11 +16,9 @@ from pathlib import Path
 import numpy as np
 import numpy.typing as npt
 
-from rayrdma.clusters.attack import attack
 from rayrdma.clusters.capacity import require_bytes
-from rayrdma.clusters.spectral import spectrum
-from rayrdma.clusters.tolerance import hbo_tolerance
 from rayrdma.clusters.topology import Topology
+from rayrdma.laboratory.inputs.crash_sets import SEED_LIMIT, crash_count, random_order, worst_survivors
 from rayrdma.laboratory.inputs.scenario import ENGINES, check_choice
 from rayrdma.laboratory.results.folder import RunFolder
 from rayrdma.laboratory.results.result import BLOCKED, DECIDED, UNKNOWN, VIOLATED
@@ -35,10 +33,6 @@ from .result import Machine, ScaleResult, describe
 
 CRASHES = ("none", "random", "worst")
 INPUTS = ("equal", "mixed")
-MAX_SOLVER_PROCESSES = 64
-"""The largest graph, in processes, whose tolerance the solver finds in seconds. Larger ones use eigenvalue bounds."""
-SEED_LIMIT = 2**63
-"""The exclusive upper limit for seeds, which the kernels mix as 64-bit integers."""
 
 Alive = npt.NDArray[np.bool_]
 Progress = Callable[[Stage], None]
@@ -200,46 +194,18 @@ def choose_survivors(config: ScaleConfig) -> tuple[Alive, str]:
             raise UsageError(f"survivors must be one or more of the processes 0 to {n - 1}")
         chosen = "given survivors"
     elif config.crash == "worst":
-        count = certified_survivors(config.topology) if config.fraction is None else n - crash_count(config.fraction, n)
-        survivors = attack(config.topology, count, seed=config.seed)
+        survivors = worst_survivors(config.topology, config.fraction, config.seed)
         chosen = "the worst crashes found"
         if config.fraction is None:
-            chosen += f", {n - count:,}: as many as are known to be tolerated"
+            chosen += f", {n - len(survivors):,}: as many as are known to be tolerated"
     elif config.fraction is not None:
-        words = kernels.draws(config.seed, kernels.SURVIVOR, 0, np.arange(n, dtype=np.int32))
-        survivors = np.argsort(words, kind="stable")[crash_count(config.fraction, n) :]
+        survivors = random_order(n, config.seed)[crash_count(config.fraction, n) :]
         chosen = "crashes at random"
     else:
         return np.ones(n, bool), "nobody crashed"
     alive = np.zeros(n, bool)
     alive[survivors] = True
     return alive, chosen
-
-
-def certified_survivors(topology: Topology) -> int:
-    """Return a number k such that any k survivors, with their neighbours, are a majority.
-
-    The result is the smallest such k that can be proved within a few seconds.
-    """
-    if topology.n <= MAX_SOLVER_PROCESSES:
-        return topology.n - hbo_tolerance(topology).value
-    return min(topology.n // 2, spectrum(topology).largest_blocking) + 1
-
-
-def crash_count(fraction: float, n: int) -> int:
-    """Return the number of processes that crash: ``fraction * n``, rounded to the nearest integer.
-
-    Raises:
-        UsageError: ``fraction`` is outside [0, 1), or all processes would crash.
-    """
-    if not 0 <= fraction < 1:
-        raise UsageError(
-            f"the fraction of the processes that crash must be 0 or more and less than 1, not {fraction:g}"
-        )
-    crashed = round(fraction * n)
-    if crashed >= n:
-        raise UsageError(f"a fraction of {fraction:g} crashes all of {n} processes; at least one must survive")
-    return crashed
 
 
 def make_inputs(config: ScaleConfig) -> Votes:

@@ -7,15 +7,12 @@ behave the same on every transport and cluster, and need no root privileges.
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable
-from heapq import heappop, heappush
-from itertools import count
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from rayrdma.laboratory.faults.network import Network
 from rayrdma.laboratory.faults.plan import Fault
 from rayrdma.transports.connection import PENDING, Call, Connection, Pending
-from rayrdma.transports.links import Envelope, Inbox
 
 
 class LiveNetwork(Network):
@@ -32,8 +29,8 @@ class LiveNetwork(Network):
 
     @property
     def elapsed_s(self) -> float:
-        """The seconds since the first round started, or 0 before that."""
-        return 0.0 if self._began is None else time.monotonic() - self._began
+        """The seconds since the first round started, or -1 before that."""
+        return -1.0 if self._began is None else time.monotonic() - self._began
 
     def arrival_time(self, one: str, other: str) -> float:
         """Return the monotonic time at which traffic sent now from ``one`` reaches ``other``.
@@ -45,9 +42,15 @@ class LiveNetwork(Network):
 
 
 class PartitionedConnection:
-    """A connection to a memory that holds back operations and responses while a partition cuts the memory off."""
+    """A connection to a memory that holds back operations and responses while a partition cuts the memory off.
 
-    def __init__(self, connection: Connection, network: LiveNetwork, process: int, memory: int) -> None:
+    It calls ``wake_at`` with the monotonic time at which it must be polled again.
+    """
+
+    def __init__(
+        self, connection: Connection, network: LiveNetwork, process: int, memory: int, wake_at: Callable[[float], None]
+    ) -> None:
+        self._wake_at = wake_at
         self._connection, self._network = connection, network
         self._process, self._memory = f"p{process}", f"m{memory}"
         self._operation: Call | None = None  # an operation that a partition is holding back
@@ -79,6 +82,7 @@ class PartitionedConnection:
         """Issue an operation. Return its response, or `PENDING` if the response is not available yet."""
         if due := self._network.arrival_time(self._process, self._memory):
             self._operation, self._due = operation, due
+            self._wake_at(due)
             return PENDING
         return self._delay_response(self._connection.post(operation))
 
@@ -98,34 +102,9 @@ class PartitionedConnection:
         if answer is PENDING or not (due := self._network.arrival_time(self._memory, self._process)):
             return answer
         self._response, self._due = answer, due
+        self._wake_at(due)
         return PENDING
 
     def close(self) -> None:
         """Close the underlying connection."""
         self._connection.close()
-
-
-class PartitionedInbox(Inbox):
-    """An inbox that holds back messages that cross a partition until the partition ends."""
-
-    def __init__(self, endpoint: str, n: int, key: str, network: LiveNetwork, process: int) -> None:
-        super().__init__(endpoint, n, key)
-        self._network, self._me = network, f"p{process}"
-        self._held: list[tuple[float, int, Envelope]] = []
-        self._number = count()
-
-    def start(self, instance: int) -> None:
-        """Switch to the messages of ``instance``, and drop those that are being held back."""
-        super().start(instance)
-        self._held.clear()
-
-    def receive(self) -> Envelope | None:
-        """Return the next message of the current instance that is not held back, or None if there is none."""
-        while (envelope := super().receive()) is not None:
-            due = self._network.arrival_time(f"p{envelope.sender}", self._me)
-            if not due:
-                return envelope
-            heappush(self._held, (due, next(self._number), envelope))
-        if self._held and self._held[0][0] <= time.monotonic():
-            return heappop(self._held)[2]
-        return None

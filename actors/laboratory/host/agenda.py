@@ -1,0 +1,70 @@
+"""The processes of a host that have an event now, and the times at which others will have one."""
+
+from __future__ import annotations
+
+import math
+import os
+from collections import deque
+from collections.abc import Iterable
+from heapq import heappop, heappush
+
+
+class Agenda:
+    """A queue of process ids. Only `notify` may be called from another thread than the scheduler's.
+
+    Attributes:
+        ready: the ids that are due for a turn, in order.
+        descriptor: readable after `notify`, until `acknowledge`.
+    """
+
+    def __init__(self) -> None:
+        self.ready: dict[int, None] = {}
+        self.descriptor = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self._timers: list[tuple[float, int]] = []
+        self._known_timers: set[tuple[float, int]] = set()
+        self._notified: deque[int] = deque()
+
+    def restart(self, processes: Iterable[int]) -> None:
+        """Forget the previous round, and make these processes ready."""
+        self.ready = dict.fromkeys(processes)
+        self._timers.clear()
+        self._known_timers.clear()
+
+    def wake(self, process: int) -> None:
+        """Give a process a turn."""
+        self.ready[process] = None
+
+    def wake_at(self, process: int, due: float) -> None:
+        """Give a process a turn at a monotonic time."""
+        if (timer := (due, process)) not in self._known_timers:
+            self._known_timers.add(timer)
+            heappush(self._timers, timer)
+
+    def notify(self, processes: Iterable[int] = ()) -> None:
+        """Give these processes a turn, and end the scheduler's sleep."""
+        self._notified.extend(processes)
+        os.eventfd_write(self.descriptor, 1)
+
+    def acknowledge(self) -> None:
+        """Reset `descriptor`, which must be readable."""
+        os.eventfd_read(self.descriptor)
+
+    def take(self, now: float) -> dict[int, None]:
+        """Remove and return the processes that are due for a turn."""
+        while self._notified:
+            self.wake(self._notified.popleft())
+        while self._timers and self._timers[0][0] <= now:
+            timer = heappop(self._timers)
+            self._known_timers.remove(timer)
+            self.wake(timer[1])
+        due, self.ready = self.ready, {}
+        return due
+
+    @property
+    def next_timer(self) -> float:
+        """The monotonic time of the earliest timer, or infinity."""
+        return self._timers[0][0] if self._timers else math.inf
+
+    def close(self) -> None:
+        """Release the descriptor."""
+        os.close(self.descriptor)

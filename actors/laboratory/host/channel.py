@@ -1,0 +1,122 @@
+"""Reliable, ordered delivery of parcels between the hosts of a run, one protocol instance at a time (X5)."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict, deque
+from collections.abc import Collection
+from typing import Annotated
+
+import msgspec
+
+from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.model.regions import MALFORMED_DATA_ERRORS
+from rayrdma.transports.links import Inbox, Outbox
+
+BUNDLE_BYTES = 65_536
+"""A bundle ends with the parcel that takes it past this size."""
+PARCEL_OVERHEAD_BYTES, RECEIVER_BYTES = 24, 5
+
+
+class Parcel(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """One encoded message for some processes of one host, with its causal depth."""
+
+    sender: Annotated[int, msgspec.Meta(ge=0)]
+    receivers: list[int]
+    depth: int
+    payload: bytes
+
+    @property
+    def size(self) -> int:
+        """An upper bound on the encoded size, in bytes."""
+        return PARCEL_OVERHEAD_BYTES + RECEIVER_BYTES * len(self.receivers) + len(self.payload)
+
+
+class Bundle(msgspec.Struct, frozen=True, array_like=True):
+    """The body of a frame. ``number`` counts the bundles of one link in one instance, from 0."""
+
+    instance: int
+    number: int
+    parcels: list[Parcel]
+
+
+_decode_bundle = msgspec.msgpack.Decoder(Bundle).decode
+
+
+class HostChannel:
+    """One host's links to all the others.
+
+    Attributes:
+        unsent: for each host, the parcels that its link has not taken yet. Hosts without any are left out.
+        unsent_bytes: the size of those parcels, by their sender.
+        gone: the hosts that have left the round or are lost. Their parcels are discarded. Any thread may replace it.
+    """
+
+    def __init__(self, inbox: Inbox, outbox: Outbox) -> None:
+        self.inbox = inbox
+        self._outbox = outbox
+        self._arrived: defaultdict[int, deque[tuple[int, Bundle]]] = defaultdict(deque)  # by instance
+        self.start(0, ())
+
+    def start(self, instance: int, gone: Collection[int]) -> None:
+        """Switch to an instance, and discard what is left of earlier ones."""
+        self._instance = instance
+        self.gone = gone
+        self.unsent: defaultdict[int, deque[Parcel]] = defaultdict(deque)
+        self.unsent_bytes: defaultdict[int, int] = defaultdict(int)
+        self._sent = Counter(dict.fromkeys(self._outbox.addresses, 0))
+        self._received = self._sent.copy()
+        for earlier in [each for each in self._arrived if each < instance]:
+            del self._arrived[earlier]
+
+    def post(self, host: int, parcel: Parcel) -> None:
+        """Queue a parcel for `flush`."""
+        self.unsent[host].append(parcel)
+        self.unsent_bytes[parcel.sender] += parcel.size
+
+    def flush(self) -> None:
+        """Send as many of the queued parcels as the links take."""
+        for host, queue in [*self.unsent.items()]:
+            while queue and self._send_bundle(host, queue):
+                pass
+            if not queue:
+                del self.unsent[host]
+
+    def _send_bundle(self, host: int, queue: deque[Parcel]) -> bool:
+        parcels = []
+        size = 0
+        for parcel in queue:
+            parcels.append(parcel)
+            size += parcel.size
+            if size > BUNDLE_BYTES:
+                break
+        if host not in self.gone and not self._outbox.offer(host, Bundle(self._instance, self._sent[host], parcels)):
+            return False
+        self._sent[host] += 1
+        for parcel in parcels:
+            self.unsent_bytes[parcel.sender] -= queue.popleft().size
+        return True
+
+    def receive(self) -> tuple[int, list[Parcel]] | None:
+        """Return the next parcels of this instance with the host that sent them, or None if there are none.
+
+        Raises:
+            EnvironmentProblem: a connection was reset, and has lost a frame.
+        """
+        arrived = self._arrived[self._instance]
+        while not arrived:
+            if (frame := self.inbox.receive()) is None:
+                return None
+            try:
+                bundle = _decode_bundle(frame.body)
+            except MALFORMED_DATA_ERRORS:
+                continue
+            if bundle.instance >= self._instance:  # other hosts may be ahead of one that was paused
+                self._arrived[bundle.instance].append((frame.host, bundle))
+        host, bundle = arrived.popleft()
+        if bundle.number != self._received[host]:
+            raise EnvironmentProblem(
+                f"the connection from the actor of p{host} was reset and has lost messages; check the network, and "
+                "run again"
+            )
+        self._received[host] += 1
+        return host, bundle.parcels

@@ -1,0 +1,210 @@
+"""The connections of a host's processes to the memories that they reach (X2)."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from rayrdma.actors.laboratory.devices import shared_device
+from rayrdma.actors.laboratory.host.agenda import Agenda
+from rayrdma.actors.laboratory.host.partitions import LiveNetwork, PartitionedConnection
+from rayrdma.actors.laboratory.memory_layout import MemoryLayout, with_ranks
+from rayrdma.laboratory.inputs.scenario import Scenario
+from rayrdma.model.operations import CHANGE_PERMISSION
+from rayrdma.model.outcomes import NAK
+from rayrdma.transports.connection import PENDING, Call, Connection, Pending
+from rayrdma.transports.direct import Direct
+from rayrdma.transports.links import LINK_TIMEOUT_S
+from rayrdma.transports.multiplex import SharedEnd, SharedLink
+from rayrdma.transports.shm import MAX_BATCH, Segment, ShmConnection, ShmFan
+from rayrdma.transports.wire_format import FrameConnection, FrameEnd
+
+if TYPE_CHECKING:
+    from rayrdma.transports.verbs.lines import Port
+
+AGENT_KEYS_TIMEOUT_S = 0.1
+"""The longest wait, before a round, for the memories' agents to send RDMA keys. Missing keys are requested later."""
+
+
+class Unreachable:
+    """Stands for the connection to any memory that a process may not access."""
+
+    transport = "none"
+
+    def post(self, operation: Call) -> Any:
+        """Reject an operation. A permission change never reveals that."""
+        return None if operation.kind == CHANGE_PERMISSION else NAK
+
+
+class Reach(dict[int, Any]):
+    """The connections of one process, by memory, in a run with this many memories."""
+
+    def __init__(self, memories: int) -> None:
+        self._memories = memories
+
+    def __missing__(self, memory: int) -> Unreachable:
+        if not 0 <= memory < self._memories:
+            raise IndexError(f"there is no memory {memory}")
+        return Unreachable()
+
+
+class RankedConnection:
+    """A connection to a memory that knows its users by rank: see `rayrdma.actors.laboratory.memory_layout`."""
+
+    __slots__ = ("_connection", "_users")
+
+    def __init__(self, connection: Connection, users: Sequence[int]) -> None:
+        self._connection = connection
+        self._users = users
+
+    def post(self, operation: Call) -> Any | Pending:
+        """Issue an operation."""
+        if operation.kind == CHANGE_PERMISSION:
+            operation = Direct(CHANGE_PERMISSION, with_ranks(operation.argument, self._users), operation.region)
+        return self._connection.post(operation)
+
+    def poll(self) -> Any | Pending:
+        """Return the response to the operation in flight."""
+        return self._connection.poll()
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._connection, name)
+
+
+class HostConnections:
+    """All connections of one host. Call an ``add`` method once for each memory in `users`.
+
+    Attributes:
+        users: the local processes that reach each memory. Memories without any are left out.
+        of: the connections of each local process.
+        links: the links to other hosts' memories, over TCP or Ray channels.
+        ports: the port of each process that uses the RDMA device.
+    """
+
+    def __init__(self, scenario: Scenario, ids: Sequence[int], network: LiveNetwork, agenda: Agenda) -> None:
+        self.layout = MemoryLayout(scenario)
+        self.users: dict[int, list[int]] = {}
+        for process in ids:
+            for memory in self.layout.reach(process):
+                self.users.setdefault(memory, []).append(process)
+        self.of = {process: Reach(scenario.memories) for process in ids}
+        self.links: list[SharedLink] = []
+        self.ports: dict[int, Port] = {}
+        self._scenario = scenario
+        self._network = network
+        self._agenda = agenda
+        self._segments: dict[int, Segment] = {}
+        self._over_verbs: list[Connection] = []
+
+    def add(self, memory: int, connect: Callable[[int], Connection]) -> None:
+        """Connect a memory's local users, given a function from a process's id to its connection."""
+        users = self.layout.users(memory)
+        for process in self.users[memory]:
+            connection: Any = connect(process)
+            if len(users) < self._scenario.n:  # otherwise ranks equal ids
+                connection = RankedConnection(connection, users)
+            if self._network.may_part(f"p{process}", f"m{memory}"):
+                wake_at = partial(self._agenda.wake_at, process)
+                connection = PartitionedConnection(connection, self._network, process, memory, wake_at)
+            self.of[process][memory] = connection
+
+    def add_segment(self, memory: int, path: str | Path) -> None:
+        """Map a shared memory once for all its local users."""
+        segment = self._segments[memory] = Segment.attach(path)
+        regions = self.layout.regions(memory)
+        self.add(memory, lambda process: ShmConnection(segment, regions, self.layout.rank(process, memory), 0))
+
+    def add_link(self, memories: Iterable[int], end: FrameEnd, descriptor: int | None = None) -> SharedLink:
+        """Reach the memories of another host through one carrier."""
+        link = SharedLink(end, self._agenda.wake, descriptor)
+        self.links.append(link)
+
+        def connect(memory: int, process: int) -> Connection:
+            return FrameConnection(SharedEnd(link, memory, process), self.layout.declared)
+
+        for memory in memories:
+            self.add(memory, partial(connect, memory))
+        return link
+
+    def add_verbs(self, memory: int, agent: str, secret_of: Callable[[int], str]) -> None:
+        """Give each local user its own queue pairs to a memory, whose agent listens at ``agent``."""
+        # Imported late, because pyverbs is optional.
+        from rayrdma.transports.verbs.connection import VerbsConnection
+        from rayrdma.transports.verbs.lines import Port
+
+        regions = self.layout.regions(memory)
+        users = self.layout.users(memory)
+
+        def connect(process: int) -> Connection:
+            if process not in self.ports:
+                self.ports[process] = Port(shared_device())
+            rank = users.index(process)
+            connection = VerbsConnection(self.ports[process], agent, secret_of(process), regions, rank, len(users))
+            connection.open(LINK_TIMEOUT_S)
+            self._over_verbs.append(connection)
+            return connection
+
+        self.add(memory, connect)
+
+    def fans(self) -> dict[str, Any]:
+        """Return a *fan* for each region, which writes a register on all memories in one call, or else nothing.
+
+        All memories must use shm, or all verbs. A fan bypasses partitions and never yields to another process.
+        """
+        memories = range(self._scenario.memories)
+        if len(self.of) > 1 or self._scenario.graph is not None or not memories or self._network:
+            return {}
+        ((process, reach),) = self.of.items()
+        regions = [region for region in self.layout.declared if not region.covers]
+        if len(self._over_verbs) == len(memories):
+            from rayrdma.transports.verbs.fan import VerbsFan
+
+            return {region.name: VerbsFan([reach[memory] for memory in memories], region.name) for region in regions}
+        if len(self._segments) == len(memories) <= MAX_BATCH:
+            segments = [self._segments[memory] for memory in memories]
+            return {region.name: ShmFan(segments, region, process, 0) for region in regions}
+        return {}
+
+    def start(self, instance: int) -> None:
+        """Switch all connections to an instance, and wait briefly for its RDMA keys."""
+        for link in self.links:
+            link.queued.clear()
+        for connection in self._all():
+            connection.start(instance)
+        waiting = self._over_verbs
+        deadline = time.monotonic() + AGENT_KEYS_TIMEOUT_S
+        while waiting := [each for each in waiting if each.lost is None and each.poll() is PENDING]:
+            if time.monotonic() > deadline:
+                return
+            time.sleep(AGENT_KEYS_TIMEOUT_S / 1000)
+
+    def exchange(self) -> None:
+        """Hand out the replies that have arrived over links, and send the queued requests."""
+        for link in self.links:
+            link.collect()
+            if link.queued:
+                link.send_batch()
+
+    def refused(self, process: int) -> int:
+        """Return how many operations of a process the memories' RDMA devices have rejected so far."""
+        return sum(connection.refused for connection in self.of[process].values())
+
+    def count(self) -> tuple[Counter[str], int]:
+        """Return the number of connections over each transport, and the number of RDMA queue pairs."""
+        return Counter(each.transport for each in self._all()), sum(each.queue_pairs for each in self._over_verbs)
+
+    def _all(self) -> Iterable[Connection]:
+        return (connection for reach in self.of.values() for connection in reach.values())
+
+    def close(self) -> None:
+        """Close the connections, and then the ports and the links that they use."""
+        for connection in self._all():
+            connection.close()
+        for port in self.ports.values():
+            port.close()
+        for link in self.links:
+            link.end.close()

@@ -1,0 +1,160 @@
+"""One failure detector for all processes of a host (X4).
+
+It is `LiveOmega` with hosts in place of processes. A heartbeat says which of its host's processes run. The leader of a
+process is the first running process of a trusted host that no planned partition hides from it, as in the simulator.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import compress, cycle
+
+import msgspec
+
+from rayrdma.actors.laboratory.host.partitions import LiveNetwork
+from rayrdma.actors.process.omega import SUSPICION_TIMEOUT_STEPS, LiveOmega, is_process_running
+from rayrdma.model.regions import MALFORMED_DATA_ERRORS
+from rayrdma.transports.links import Inbox, Outbox
+
+STEPS_PER_HEARTBEAT = 2
+"""A host sends one heartbeat in this many steps, to each peer in turn, so its cost does not grow with the peers."""
+MAX_MISSED_HEARTBEATS = 3
+
+_decode_heartbeat = msgspec.msgpack.Decoder(tuple[int, bytes]).decode
+
+
+@dataclass(slots=True)
+class OmegaView:
+    """What the detector reports to one process. ``trusted`` returns how many processes appear to be alive."""
+
+    trusted: Callable[[], int]
+    leader: int = 0
+
+
+class HostBoard:
+    """The heartbeats of all hosts, which it numbers from 0.
+
+    Args:
+        hosts: the processes of each host, in ascending order.
+        own: the number of this host.
+        flags: a byte for each of its processes, which is 1 while that runs. Other threads change it.
+
+    Attributes:
+        running: the latest flags of each host.
+        is_hung: whether protocol code has blocked this host for so long that none of its processes counts as running.
+    """
+
+    def __init__(
+        self, hosts: Sequence[Sequence[int]], own: int, flags: bytearray, inbox: Inbox, outbox: Outbox
+    ) -> None:
+        self.hosts = hosts
+        self.own = own
+        self.running = [b"\1" * len(members) for members in hosts]
+        self.is_hung = False
+        self._flags = flags
+        self._inbox = inbox
+        self._outbox = outbox
+        self._numbers = {members[0]: number for number, members in enumerate(hosts)}
+        self._turns = cycle(outbox.addresses)
+        self._counts: dict[int, int] = {}
+
+    def show(self, count: int) -> None:
+        """Send a heartbeat to the peer whose turn it is, or to all if a process has stopped or resumed."""
+        flags = bytes(len(self._flags)) if self.is_hung else bytes(self._flags)
+        if flags != self.running[self.own]:
+            self.running[self.own] = flags
+            for peer in self._outbox.addresses:
+                self._outbox.offer(peer, (count, flags))
+        elif count % STEPS_PER_HEARTBEAT == 0 and self._outbox.addresses:
+            self._outbox.offer(next(self._turns), (count, flags))
+
+    def look(self) -> Mapping[int, int]:
+        """Receive all waiting heartbeats, and return each host's highest known count."""
+        while (frame := self._inbox.receive()) is not None:
+            with contextlib.suppress(KeyError, *MALFORMED_DATA_ERRORS):
+                host = self._numbers[frame.host]
+                count, flags = _decode_heartbeat(frame.body)
+                if count > self._counts.get(host, -1) and len(flags) == len(self.hosts[host]):
+                    self._counts[host] = count
+                    self.running[host] = flags
+        return self._counts
+
+    def first_running(self, host: int) -> float:
+        """Return the lowest id among a host's running processes, or infinity."""
+        position = self.running[host].find(1)
+        return math.inf if position < 0 else self.hosts[host][position]
+
+
+class HostDetector(LiveOmega):
+    """The detector of one host. Its own ``leader`` is the number of the host with the first running process.
+
+    Args:
+        pids: the PID of each host on this node, by its number.
+        turn: returns the number of the turn that the host's scheduler is executing, or None between turns.
+        views: those of the local processes. The detector's thread updates them, so even a busy process sees a change.
+        notify: called with the processes whose leader has changed.
+
+    Attributes:
+        up: the running processes of the trusted hosts, in ascending order.
+    """
+
+    _board: HostBoard
+
+    def __init__(
+        self,
+        board: HostBoard,
+        period: float,
+        pids: Mapping[int, int],
+        turn: Callable[[], int | None],
+        network: LiveNetwork,
+        views: Mapping[int, OmegaView],
+        notify: Callable[[Collection[int]], None],
+    ) -> None:
+        hosts = len(board.hosts)
+        timeout_steps = max(SUSPICION_TIMEOUT_STEPS, MAX_MISSED_HEARTBEATS * STEPS_PER_HEARTBEAT * hosts)
+        super().__init__(board.own, hosts, board, period, pids.get, turn, timeout_steps=timeout_steps)
+        self.up = sorted(process for members in board.hosts for process in members)
+        self._network = network
+        self._views = views
+        self._notify = notify
+        self._published: object = None
+
+    def step(self, counts: Mapping[int, int]) -> None:
+        super().step(counts)
+        now = self._network.elapsed_s
+        running = {host: self._board.running[host] for host in self._trusted_processes()}
+        state = running, [cut.at <= now < cut.until for cut in self._network.partitions]
+        if state != self._published:
+            self._published = state
+            self.up = sorted(each for host in running for each in compress(self._board.hosts[host], running[host]))
+            self._update_views(now)
+
+    def _update_views(self, now: float) -> None:
+        leaders = {}
+        changed = []
+        for process in compress(self._board.hosts[self._process], self._board.running[self._process]):
+            # Processes on the same sides of all partitions have the same leader.
+            if (sides := self._network.sides_of(f"p{process}")) not in leaders:
+                leaders[sides] = self._network.leader(process, self.up, now)
+            if self._views[process].leader != leaders[sides]:
+                self._views[process].leader = leaders[sides]
+                changed.append(process)
+        self._notify(changed)
+
+    def _first_trusted(self) -> int:
+        return min(self._trusted_processes(), key=self._board.first_running)
+
+    def _is_unfit(self) -> bool:
+        self._board.is_hung = super()._is_unfit()
+        return False  # silence would not do, because the kernel vouches for a host that spins
+
+    def _has_missed_heartbeat(self, process: int) -> bool:
+        return self._silent[process] >= self._timeouts[process]
+
+    def _is_vouched_for(self, process: int) -> bool:
+        """Return whether the kernel reports that a silent host runs, so that it is only short of CPU time."""
+        pid = self._pid(process)
+        return pid is not None and is_process_running(pid)

@@ -1,0 +1,91 @@
+"""A live process that takes turns with the other processes of its host."""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from types import NoneType
+from typing import Any
+
+from rayrdma.actors.laboratory.host.router import Mailbox
+from rayrdma.actors.laboratory.wiring import InstanceReport
+from rayrdma.actors.process.live_process import DUE, MAX_MESSAGES_PER_STEP, LiveProcess
+from rayrdma.model.regions import Record, Value
+
+MAX_OPERATIONS_PER_TURN = 256
+"""Shared memory responds within the call, so without this limit a loop that polls it would never yield (X3)."""
+
+
+class HostedProcess(LiveProcess):
+    """One process of a host in one instance. ``value`` is its input, and other arguments are those of `LiveProcess`."""
+
+    def __init__(self, *args: Any, value: Value, mailbox: Mailbox, **kwargs: Any) -> None:
+        super().__init__(*args, inbox=mailbox, outbox=mailbox, **kwargs)
+        self.input = value
+        self.mailbox = mailbox
+        if self.graph is not None:  # lists with an entry for every memory would take n² words in all
+            self._outstanding = defaultdict(NoneType)  # type: ignore[assignment]
+            self._queued = defaultdict(NoneType)  # type: ignore[assignment]
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether the process has had its first turn."""
+        return self._main is not None
+
+    def take_turn(self) -> bool:
+        """Start the protocol, or handle all events that have arrived. Return whether another turn is due at once."""
+        self._last_prompt_operation = self._posted + MAX_OPERATIONS_PER_TURN
+        if self._main is None:
+            self.begin(self.input)
+        else:
+            # Handling every message keeps a flood from delaying the messages behind it for more than one turn.
+            for _ in range(1 + len(self.mailbox.envelopes) // MAX_MESSAGES_PER_STEP):
+                self.step()
+                if self.finished:
+                    break
+        return bool(self.ready or self._postponed or self.mailbox.envelopes or self._omega.leader != self._seen_leader)
+
+    def poll_device(self) -> bool:
+        """Take the responses that have arrived, and return whether there were any."""
+        return self._poll_memories()
+
+    def _decode(self, payload: Any) -> Record:
+        return payload  # type: ignore[no-any-return]  # the router has decoded it, once for all local receivers
+
+    @property
+    def next_timer(self) -> float:
+        """The monotonic time at which the process's first timer is due, or infinity."""
+        timers = [*self._timers, *self._pollers]
+        return min(map(DUE, timers)) if timers else math.inf
+
+    @property
+    def unreceived(self) -> int:
+        """The number of messages that have arrived, and that the protocol has not asked for."""
+        return sum(map(len, self._inbox.values()))
+
+    @property
+    def has_done_its_part(self) -> bool:
+        """Whether the process has decided or, in a protocol without such a decision, has no work left."""
+        return self.settled if self._kind.clients or not self._kind.decides else self.decided
+
+    def report(self, id: int, shares_clock: bool, refused_by_devices: int) -> InstanceReport:
+        """Return the process's outcome so far. It takes the id, because a behaviour can change the attribute."""
+        return InstanceReport(
+            process=id,
+            decided=self.decided,
+            value=self.decision,
+            depth=self.decision_depth,
+            seconds=self.elapsed() if self.decided else 0.0,
+            order=(self.decided_ns - self.epoch_ns) / 1e9 if shares_clock else self.decision_depth,
+            stopped=self.stopped,
+            waiting_for="" if self.finished else self.waiting_for() if self.has_begun else "its first turn",
+            trace=self.log,
+            signatures=(self.signatures.made, self.signatures.verified),
+            refusals=self.refusals,
+            refused_by_devices=refused_by_devices,
+            rounds_taken=self.rounds_taken,
+            settled=self.has_done_its_part,
+            restarted=tuple(self.restarted),
+            earlier=tuple(self.earlier),
+            delivered=self.mailbox.delivered,
+        )

@@ -1,0 +1,294 @@
+"""The protocol processes of one host, from the set-up of their links to their last round.
+
+Each *round* runs one numbered *instance* (execution) of the protocol.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+import time
+import traceback
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import ExitStack, closing
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from rayrdma.actors.laboratory.devices import has_software_device
+from rayrdma.actors.laboratory.host.agenda import Agenda
+from rayrdma.actors.laboratory.host.channel import HostChannel
+from rayrdma.actors.laboratory.host.connections import HostConnections
+from rayrdma.actors.laboratory.host.detector import HostBoard, HostDetector, OmegaView
+from rayrdma.actors.laboratory.host.faults import HostFaults
+from rayrdma.actors.laboratory.host.hosted_process import HostedProcess
+from rayrdma.actors.laboratory.host.partitions import LiveNetwork
+from rayrdma.actors.laboratory.host.router import Mailbox, Router
+from rayrdma.actors.laboratory.host.scheduler import POLL_INTERVAL_S, Scheduler
+from rayrdma.actors.laboratory.wiring import BEATS, MESSAGES, HostStatus, InstanceReport, Peer, Wiring
+from rayrdma.actors.process.live_process import MIN_POLL_INTERVAL_S, kill_this_process
+from rayrdma.actors.process.omega import HEARTBEAT_PERIOD_S
+from rayrdma.laboratory.faults.behaviour import CollusionPlan
+from rayrdma.laboratory.faults.plan import After
+from rayrdma.model.signatures import Identity, Signer, Verifier
+from rayrdma.model.source_location import protocol_source_location
+from rayrdma.transports.guard import admit
+from rayrdma.transports.links import Inbox, Outbox, await_links
+from rayrdma.transports.sockets import new_key
+
+SOFTWARE_DEVICE_SLOWDOWN = 10
+"""The heartbeat period's multiplier with a software RDMA device, whose operations need the CPU too."""
+REMOTE_SLOWDOWN = 5
+"""The heartbeat period's multiplier if the hosts are on several nodes."""
+CLOSE_TIMEOUT_S = 1.0
+
+
+class ProcessGroup:
+    """Some of a run's processes, which take turns on one thread.
+
+    To set it up, add the memories to `connections`, and call `connect_peers`, `await_peers` and `beat`.
+
+    Args:
+        wiring: the configuration of the run.
+        ids: the ids of the processes, in ascending order.
+        address: this node's IP address, on which the host listens if messages use TCP.
+
+    Attributes:
+        awaits_return: whether `settled` waits until a process has returned, and not only until it has decided.
+    """
+
+    def __init__(self, wiring: Wiring, ids: Sequence[int], address: str) -> None:
+        self._wiring = wiring
+        self._scenario = scenario = wiring.scenario
+        self._ids = ids
+        self.awaits_return = not scenario.protocol.goes_on
+        self._resources = ExitStack()
+        self._network = LiveNetwork(scenario.faults)
+        self._agenda = self._resources.enter_context(closing(Agenda()))
+        self._faults = HostFaults(scenario.faults, ids, self._agenda, self._on_crash)
+        self.connections = HostConnections(scenario, ids, self._network, self._agenda)
+        self._resources.callback(self.connections.close)
+        self._key = new_key()
+        self._inboxes: dict[str, Inbox] = {}
+        self._outboxes: dict[str, Outbox] = {}
+        for purpose in wiring.purposes:
+            inbox = Inbox(wiring.inbox_endpoint(ids[0], purpose, address), self._key)
+            self._inboxes[purpose] = self._resources.enter_context(closing(inbox))
+        self._signers = {id: Signer(id) for id in ids}
+        self._views = {id: OmegaView(self._count_alive) for id in ids}
+        self._behaviours = scenario.byzantine()
+        self._plan = CollusionPlan(self._behaviours, str(scenario.seed))
+        self._regions = {region.name: region for region in self.connections.layout.declared}
+        self._detector: HostDetector | None = None
+        self._scheduler: Scheduler | None = None
+        self._busy = threading.Lock()  # held while a thread uses the sockets
+        self._thread = 0  # the id of the thread that runs the current round
+        self._instance = self._ended_instance = self._settled_instance = 0
+        self._settling = threading.Condition()
+        self._known_alive = scenario.n
+        self._seen_turn: int | None = None
+
+    # Set-up
+
+    def as_peer(self) -> Peer:
+        """Return what the other hosts need to know about this one."""
+        addresses = {purpose: inbox.address for purpose, inbox in self._inboxes.items()}
+        return Peer(self._ids, addresses, {id: signer.public for id, signer in self._signers.items()})
+
+    def connect_peers(self, peers: Sequence[Peer], pids: Mapping[int, int]) -> None:
+        """Open the links to the other hosts, which may start later, and create the failure detector.
+
+        Args:
+            peers: all hosts, including this one.
+            pids: the PID of each host on this node, by its position in ``peers``.
+        """
+        host = self._ids[0]
+        if self._wiring.tcp:
+            admit({peer.id: peer.addresses[MESSAGES] for peer in peers})
+        for purpose in self._inboxes:
+            addresses = {peer.id: peer.addresses[purpose] for peer in peers if peer.id != host}
+            outbox = Outbox(host, addresses, self._key, may_lose=purpose == BEATS)
+            self._outboxes[purpose] = self._resources.enter_context(closing(outbox))
+        self._channel = HostChannel(self._inboxes[MESSAGES], self._outboxes[MESSAGES])
+        self._host_of = {process: peer.id for peer in peers for process in peer.members}
+        self._verifier = Verifier({process: key for peer in peers for process, key in peer.keys.items()})
+        self._fans: dict[str, Any] = self.connections.fans()
+        if BEATS in self._inboxes:
+            self._detector = self._create_detector(peers, pids)
+
+    def _create_detector(self, peers: Sequence[Peer], pids: Mapping[int, int]) -> HostDetector:
+        own = [peer.id for peer in peers].index(self._ids[0])
+        hosts = [peer.members for peer in peers]
+        board = HostBoard(hosts, own, self._faults.running, self._inboxes[BEATS], self._outboxes[BEATS])
+        period = HEARTBEAT_PERIOD_S
+        if self.connections.ports and has_software_device():
+            period *= SOFTWARE_DEVICE_SLOWDOWN
+        elif self._wiring.tcp:
+            period *= REMOTE_SLOWDOWN
+        return HostDetector(board, period, pids, self._current_turn, self._network, self._views, self._agenda.notify)
+
+    def await_peers(self) -> None:
+        """Wait until every other host's links to this one are up (X5)."""
+        for purpose, inbox in self._inboxes.items():
+            await_links(inbox, self._outboxes[purpose])
+
+    def beat(self) -> None:
+        """Start the failure detector, if the protocol has one."""
+        if self._detector is not None:
+            self._detector.start()
+            self._resources.callback(self._detector.thread.join)
+            self._resources.callback(self._detector.stop)
+
+    # Rounds
+
+    def run_round(
+        self, instance: int, timeout: float, epoch_ns: int, gone: Collection[int] = ()
+    ) -> list[InstanceReport]:
+        """Run one instance until the local processes finish, `end_round` is called, or ``timeout`` seconds pass.
+
+        Args:
+            epoch_ns: the round's start on the ``perf_counter_ns`` clock. Times in the trace are relative to it.
+            gone: the hosts that take no part in this round.
+        """
+        # If this host was paused, it may receive a later round's call while the earlier round is still running.
+        with self._busy:
+            settle = partial(self._settle, instance)
+            try:
+                deadline = time.monotonic() + timeout
+                scheduler = self._prepare_round(instance, epoch_ns, gone)
+                scheduler.run(deadline, lambda: self._ended_instance >= instance, settle)
+            finally:
+                settle()
+            return [self.report(id) for id in scheduler.processes]
+
+    def _prepare_round(self, instance: int, epoch_ns: int, gone: Collection[int]) -> Scheduler:
+        self._thread = threading.get_ident()
+        self._faults.timetable.begin()
+        self._network.begin()
+        if self._wiring.tcp:
+            epoch_ns = time.perf_counter_ns()  # the coordinator's clock is meaningless on another node
+        self._channel.start(instance, gone)
+        self.connections.start(instance)
+        for fan in self._fans.values():
+            fan.start(instance)
+        protocol = self._scenario.protocol
+        router = Router(self._ids[0], self._host_of, protocol, self._channel, self._network, self._agenda)
+        alive = [id for id in self._ids if id not in self._faults.crashed]
+        self._refused_before = {id: self.connections.refused(id) for id in alive}
+        processes = {id: self._create_process(id, instance, epoch_ns, router) for id in alive}
+        self._scheduler = Scheduler(processes, self._agenda, router, self.connections, self._faults, self.awaits_return)
+        self._instance = instance
+        return self._scheduler
+
+    def _create_process(self, id: int, instance: int, epoch_ns: int, router: Router) -> HostedProcess:
+        scenario = self._scenario
+        process = HostedProcess(
+            id,
+            scenario.n,
+            self._regions,
+            self.connections.of[id],
+            f"{scenario.seed}/{instance}",
+            value=scenario.inputs[id],
+            mailbox=Mailbox(router, id),
+            instance=instance,
+            epoch_ns=epoch_ns,
+            protocol=scenario.protocol,
+            omega=self._views[id],
+            fans=self._fans,
+            clockwork=self._faults.countdowns[id],
+            identity=Identity(self._signers[id], self._verifier),
+            trace=scenario.trace,
+            graph=scenario.graph,
+            pause=POLL_INTERVAL_S if scenario.protocol.clients else MIN_POLL_INTERVAL_S,
+        )
+        if id in self._behaviours:
+            process.instead = self._behaviours[id](process, scenario.protocol, self._plan)
+            process.sends = None
+        return process
+
+    def report(self, id: int) -> InstanceReport:
+        """Return the report of a process on the current or most recent round."""
+        assert self._scheduler is not None
+        refused = self.connections.refused(id) - self._refused_before[id]
+        report = self._scheduler.processes[id].report(id, not self._wiring.tcp, refused)
+        return replace(report, waiting_for="the end of its pause") if id in self._faults.paused else report
+
+    def end_round(self, instance: int) -> None:
+        """Stop a round, even if a local process, such as a Byzantine one, would run forever."""
+        self._ended_instance = max(self._ended_instance, instance)
+        self._agenda.notify()
+
+    def settled(self, instance: int) -> None:
+        """Block until the round needs nothing more from the local processes. Some may keep running to help others."""
+        with self._settling:
+            self._settling.wait_for(lambda: self._settled_instance >= instance)
+
+    def _settle(self, instance: int) -> None:
+        with self._settling:
+            self._settled_instance = instance
+            self._settling.notify_all()
+
+    def status(self, instance: int, gone: Collection[int], alive: int) -> HostStatus | None:
+        """Return the state of the latest round, or None before the first. Call this on another thread than the round's.
+
+        Args:
+            gone: the hosts that have left round ``instance``.
+            alive: the number of processes that are not known to have crashed.
+        """
+        latest = self._instance  # read first, so that the scheduler is never older
+        if (scheduler := self._scheduler) is None:
+            return None
+        self._known_alive = alive
+        if latest == instance:
+            self._channel.gone = {*self._channel.gone, *gone}
+        processes = scheduler.processes
+        return HostStatus(
+            instance=latest,
+            awaited={id for id in scheduler.awaited.copy() if not processes[id].restarted},
+            settled={id for id, process in processes.items() if process.has_done_its_part and not process.stopped},
+            crashed=self._faults.crashed.copy(),
+            delivered=sum(process.mailbox.delivered for process in processes.values()),
+            turns=scheduler.turns,
+            current=scheduler.current,
+            place=self._place_if_stuck(),
+        )
+
+    def _place_if_stuck(self) -> str:
+        """Return the source location that the round is executing, if it was in the same turn at the previous call."""
+        earlier, self._seen_turn = self._seen_turn, self._current_turn()
+        if earlier is None or earlier != self._seen_turn or (top := sys._current_frames().get(self._thread)) is None:
+            return ""
+        # Some instructions, such as the jump at the end of a loop, have no line.
+        lines = [(frame, line or frame.f_code.co_firstlineno) for frame, line in traceback.walk_stack(top)]
+        return protocol_source_location(reversed(lines))
+
+    def _current_turn(self) -> int | None:
+        scheduler = self._scheduler
+        return None if scheduler is None or scheduler.current is None else scheduler.turns
+
+    def _count_alive(self) -> int:
+        return self._known_alive if self._detector is None else len(self._detector.up)
+
+    # Crashes and shutdown
+
+    def crash_after(self, id: int, after: After) -> None:
+        """Make a process crash after the number of further operations that ``after`` gives."""
+        countdown = self._faults.countdowns[id]
+        countdown.crash_after = after
+        countdown.counted = 0
+
+    def _on_crash(self, id: int) -> None:
+        if (scheduler := self._scheduler) is None or id not in scheduler.processes:
+            return
+        scheduler.processes[id].stopped = True
+        if len(self._ids) == 1:
+            scheduler.flush()  # what the process has issued before its crash may still take effect
+            kill_this_process()
+
+    def close(self) -> None:
+        """End any round, and release the host's resources."""
+        self._faults.timetable.close()
+        self.end_round(sys.maxsize)
+        # Protocol code may hang, and a socket must not be closed while another thread uses it.
+        if self._busy.acquire(timeout=CLOSE_TIMEOUT_S):
+            self._resources.close()

@@ -1,0 +1,194 @@
+"""Routes the messages of a host's processes: through a queue within the host, and as parcels to other hosts (X1)."""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict, deque
+from collections.abc import Callable, Mapping, Sequence
+from heapq import heappop, heappush
+from itertools import count
+from typing import Any
+
+from rayrdma.actors.laboratory.host.agenda import Agenda
+from rayrdma.actors.laboratory.host.channel import HostChannel, Parcel
+from rayrdma.actors.laboratory.host.partitions import LiveNetwork
+from rayrdma.model.errors import EnvironmentProblem, ProtocolError, UsageError
+from rayrdma.model.protocol import Protocol, read_message
+from rayrdma.model.regions import ENCODE, Record
+from rayrdma.transports.links import Envelope
+
+MESSAGE_BYTES = 65_536
+MAX_RECEIVERS_PER_PARCEL = 8192
+MAX_DELIVERIES_PER_COLLECT = 100_000
+"""Further frames stay in their links until these messages are handled, which slows their senders down."""
+MAX_QUEUED_BYTES = 1 << 30
+"""The limit on the messages in one host that no process has received yet."""
+QUEUE_ENTRY_BYTES = 112
+CHECK_INTERVAL_BYTES = 1 << 26
+
+
+class Mailbox:
+    """The inbox and the outbox of one process. It holds the sender's id, so a behaviour cannot choose another one."""
+
+    __slots__ = ("_process", "_router", "delivered", "envelopes")
+
+    def __init__(self, router: Router, process: int) -> None:
+        self._router = router
+        self._process = process
+        self.delivered = 0
+        self.envelopes: deque[Envelope] = deque()
+
+    def start(self, instance: int) -> None:
+        """Do nothing, because a mailbox serves one instance."""
+
+    def receive(self) -> Envelope | None:
+        """Return the next message, whose payload is already decoded, or None if there is none."""
+        return self.envelopes.popleft() if self.envelopes else None
+
+    def send(self, to: int, instance: int, depth: int, message: Record) -> None:
+        """Send a message without blocking."""
+        self._router.send(self._process, to, depth, message)
+
+
+class Router:
+    """The messages of one host in one instance.
+
+    Args:
+        host: the id of this host.
+        host_of: the host of each process.
+
+    Attributes:
+        mailboxes: those of the local processes that still run. Messages for any other local process are discarded.
+        count_unreceived: returns how many messages the processes have taken from their mailboxes, and still keep.
+    """
+
+    def __init__(
+        self,
+        host: int,
+        host_of: Mapping[int, int],
+        protocol: type[Protocol],
+        channel: HostChannel,
+        network: LiveNetwork,
+        agenda: Agenda,
+    ) -> None:
+        self._host = host
+        self._host_of = host_of
+        self._protocol = protocol
+        self._network = network
+        self._agenda = agenda
+        self.channel = channel
+        self.mailboxes: dict[int, Mailbox] = {}
+        self.count_unreceived: Callable[[], int] = int
+        # The latest message, which collects receivers for as long as its sender repeats it.
+        self._open = -1, 0, b""
+        self._receivers: list[int] = []
+        self._held: list[tuple[float, int, int, Envelope]] = []  # by partitions
+        self._numbers = count()
+        self._volumes: defaultdict[int, int] = defaultdict(int)  # estimated bytes, by sender
+        self._routed = 0
+        self._unchecked_bytes = 0
+
+    def send(self, sender: int, to: int, depth: int, message: Any) -> None:
+        """Queue a message, which leaves at the next `flush` or sooner.
+
+        Raises:
+            ProtocolError: there is no such receiver.
+            UsageError: the encoded message is longer than `MESSAGE_BYTES`.
+        """
+        if to == sender:
+            self._account(sender, 1, 0)
+            return self._put(Envelope(0, sender, depth, message), (to,))
+        if to not in self._host_of:
+            last = len(self._host_of) - 1
+            raise ProtocolError(f"p{sender} sent a message to process {to}, but only p0 to p{last} exist")
+        sent = sender, depth, ENCODE(message)
+        if sent != self._open or len(self._receivers) == MAX_RECEIVERS_PER_PARCEL:
+            if (size := len(sent[2])) > MESSAGE_BYTES:
+                raise UsageError(f"a message of {size} bytes is too long; the limit is {MESSAGE_BYTES} bytes")
+            self._dispatch()
+            self._open = sent
+        self._receivers.append(int(to))
+
+    def flush(self) -> None:
+        """Pass all queued messages on, as far as the links take them."""
+        self._dispatch()
+        if self.channel.unsent:
+            self.channel.flush()
+
+    def _dispatch(self) -> None:
+        """Split the latest message into one parcel per host."""
+        if not self._receivers:
+            return
+        sender, depth, payload = self._open
+        by_host = defaultdict(list)
+        for receiver in self._receivers:
+            by_host[self._host_of[receiver]].append(receiver)
+        self._account(sender, len(self._receivers), len(payload))
+        self._receivers = []
+        for host, receivers in by_host.items():
+            parcel = Parcel(sender, receivers, depth, payload)
+            if host == self._host:
+                self._deliver(parcel)
+            else:
+                self.channel.post(host, parcel)
+
+    def collect(self, now: float) -> None:
+        """Deliver the messages that have arrived from other hosts, and those whose partition has ended."""
+        while self._held and self._held[0][0] <= now:
+            _, _, receiver, envelope = heappop(self._held)
+            self._put(envelope, (receiver,))
+        left = MAX_DELIVERIES_PER_COLLECT
+        while left > 0 and (arrived := self.channel.receive()) is not None:
+            host, parcels = arrived
+            for parcel in parcels:
+                left -= len(parcel.receivers)
+                if self._host_of.get(parcel.sender) == host:
+                    self._account(parcel.sender, len(parcel.receivers), len(parcel.payload))
+                    self._deliver(parcel)
+
+    @property
+    def next_release(self) -> float:
+        """The monotonic time at which a partition releases the next message, or infinity."""
+        return self._held[0][0] if self._held else math.inf
+
+    def _deliver(self, parcel: Parcel) -> None:
+        message: Any = read_message(self._protocol, parcel.payload)
+        if message is None:  # a Byzantine process can send anything
+            return None
+        envelope = Envelope(0, parcel.sender, parcel.depth, message)
+        if not self._network.partitions:
+            return self._put(envelope, parcel.receivers)
+        for receiver in filter(self.mailboxes.__contains__, parcel.receivers):
+            if due := self._network.arrival_time(f"p{parcel.sender}", f"p{receiver}"):
+                heappush(self._held, (due, next(self._numbers), receiver, envelope))
+            else:
+                self._put(envelope, (receiver,))
+
+    def _put(self, envelope: Envelope, receivers: Sequence[int]) -> None:
+        ready = self._agenda.ready
+        for receiver in receivers:
+            if (mailbox := self.mailboxes.get(receiver)) is not None:
+                mailbox.envelopes.append(envelope)
+                ready[receiver] = None
+                mailbox.delivered += 1
+
+    def _account(self, sender: int, receivers: int, payload_bytes: int) -> None:
+        """Record a message's size, and raise EnvironmentProblem before a flood exhausts the node's RAM."""
+        size = payload_bytes + QUEUE_ENTRY_BYTES * receivers
+        self._volumes[sender] += size
+        self._routed += receivers
+        self._unchecked_bytes += size
+        if self._unchecked_bytes < CHECK_INTERVAL_BYTES:
+            return
+        self._unchecked_bytes = 0
+        queued = self.count_unreceived() + len(self._held)
+        queued += sum(len(mailbox.envelopes) for mailbox in self.mailboxes.values())
+        queued += sum(len(parcel.receivers) for queue in self.channel.unsent.values() for parcel in queue)
+        total_bytes = sum(self._volumes.values())
+        if queued * total_bytes / self._routed > MAX_QUEUED_BYTES:
+            busiest = max(self._volumes, key=self._volumes.__getitem__)
+            raise EnvironmentProblem(
+                f"an actor's queue is full with {queued:,} messages that no process has received, and p{busiest} has "
+                f"sent {self._volumes[busiest] / total_bytes:.0%} of its traffic; send fewer, receive them, or lower "
+                "--processes-per-actor"
+            )

@@ -1,0 +1,172 @@
+"""Gives turns to the processes of a host that have an event, and sleeps while none has one (X3)."""
+
+from __future__ import annotations
+
+import math
+import os
+from collections.abc import Callable, Iterable, Mapping
+from time import monotonic
+
+from rayrdma.actors.laboratory.host.agenda import Agenda
+from rayrdma.actors.laboratory.host.connections import HostConnections
+from rayrdma.actors.laboratory.host.faults import HostFaults
+from rayrdma.actors.laboratory.host.hosted_process import HostedProcess
+from rayrdma.actors.laboratory.host.router import Router
+
+FLUSH_INTERVAL_S = 0.002
+"""How long outgoing messages and operations wait for those of further turns."""
+MAX_UNSENT_BYTES = 1 << 22
+"""A process gets no turn while full links hold back more than this of its messages."""
+MAX_IDLE_SPINS = 2000
+"""How often an idle host polls a Ray channel or an RDMA device before it sleeps between polls."""
+POLL_INTERVAL_S = 0.001
+"""The shortest sleep that ``poll`` offers. The host spins for a timer that is due in less than half of it."""
+MAX_SLEEP_S = 0.05
+"""A broken TCP link reconnects only when it is polled."""
+
+
+class Scheduler:
+    """One round of one host. Other threads may read its attributes.
+
+    Attributes:
+        turns: the number of turns that have started.
+        current: the process that is taking its turn, or None.
+        awaited: the correct processes that have not returned or, without ``awaits_return``, not settled.
+    """
+
+    def __init__(
+        self,
+        processes: Mapping[int, HostedProcess],
+        agenda: Agenda,
+        router: Router,
+        connections: HostConnections,
+        faults: HostFaults,
+        awaits_return: bool,
+    ) -> None:
+        self.processes = processes
+        self.router = router
+        self.turns = 0
+        self.current: int | None = None
+        self.awaited = {id for id, process in processes.items() if process.instead is None}
+        self._awaits_return = awaits_return
+        self._agenda = agenda
+        self._connections = connections
+        self._faults = faults
+        self._awaiting_device: set[int] = set()
+        self._idle_spins = 0
+        router.mailboxes = {id: process.mailbox for id, process in processes.items()}
+        router.count_unreceived = lambda: sum(processes[id].unreceived for id in router.mailboxes)
+        agenda.restart(processes)
+
+    def run(self, deadline: float, is_ended: Callable[[], bool], on_settled: Callable[[], None]) -> None:
+        """Run until all processes have finished and their messages have left, or the round is ended or times out."""
+        was_settled = False
+        while self.router.mailboxes or self.router.channel.unsent:
+            due = self._collect_events()
+            self._give_turns(due, deadline)
+            self.flush()
+            if not (was_settled or self.awaited):
+                was_settled = True
+                on_settled()
+            if is_ended() or monotonic() > deadline:
+                return
+            if due:
+                self._idle_spins = 0
+            if self.router.mailboxes or self.router.channel.unsent:
+                self._wait(deadline)
+
+    def flush(self) -> None:
+        """Send the queued operations and messages."""
+        self._connections.exchange()
+        self.router.flush()
+
+    def _collect_events(self) -> dict[int, None]:
+        now = monotonic()
+        self.router.collect(now)
+        self._connections.exchange()
+        self._poll_devices()
+        return self._agenda.take(now)
+
+    def _poll_devices(self) -> None:
+        for id in self._awaiting_device:
+            if self.processes[id].poll_device():
+                self._agenda.wake(id)
+
+    def _give_turns(self, due: Iterable[int], deadline: float) -> None:
+        flush_at = monotonic() + FLUSH_INTERVAL_S
+        for id in due:
+            if id in self.processes:  # otherwise it has crashed before this round
+                self._give_turn(id, self.processes[id])
+            if (now := monotonic()) > flush_at:
+                if now > deadline:
+                    return
+                self.flush()
+                flush_at = monotonic() + FLUSH_INTERVAL_S
+
+    def _give_turn(self, id: int, process: HostedProcess) -> None:
+        self._awaiting_device.discard(id)
+        if id in self._faults.crashed:
+            process.stopped = True
+        elif id in self._faults.paused:  # the end of the pause wakes it
+            return None
+        elif self.router.channel.unsent_bytes.get(id, 0) > MAX_UNSENT_BYTES:
+            return self._agenda.wake_at(id, monotonic() + POLL_INTERVAL_S)
+        else:
+            self.turns += 1
+            self.current = id
+            try:
+                self._run_protocol(id, process)
+            finally:
+                self.current = None
+        self._record_state(id, process)
+
+    def _run_protocol(self, id: int, process: HostedProcess) -> None:
+        restarts = self._faults.due_restarts.get(id)
+        if restarts and process.has_begun:
+            process.crash_and_restart(restarts.popleft(), process.input)
+            self.router.mailboxes[id] = process.mailbox
+        has_more = not process.finished and process.take_turn()
+        if has_more or restarts:
+            self._agenda.wake(id)
+
+    def _record_state(self, id: int, process: HostedProcess) -> None:
+        """Record what a process waits for after its turn."""
+        if process.finished:
+            self.awaited.discard(id)
+            self.router.mailboxes.pop(id, None)
+            return
+        if not self._awaits_return and process.settled:
+            self.awaited.discard(id)
+        if (due := process.next_timer) < math.inf:
+            self._agenda.wake_at(id, due)
+        if id in self._connections.ports and process.pending_memories:
+            self._awaiting_device.add(id)
+
+    def _wait(self, deadline: float) -> None:
+        """Return when a process may have an event."""
+        if self._agenda.ready:
+            return None
+        seconds = min(deadline, self._agenda.next_timer, self.router.next_release) - monotonic()
+        descriptors = [link.descriptor for link in self._connections.links if link.is_waiting]
+        must_poll = bool(self._awaiting_device) or None in descriptors
+        self._idle_spins += 1
+        if seconds < POLL_INTERVAL_S / 2 or (must_poll and self._idle_spins < MAX_IDLE_SPINS):
+            return os.sched_yield()  # with fewer cores than hosts, another one may have work to do
+        # Nothing signals that a full link has space again. `poll` rounds up, and a timer should not be late.
+        longest = POLL_INTERVAL_S if must_poll or self.router.channel.unsent else MAX_SLEEP_S
+        self._sleep(min(seconds - POLL_INTERVAL_S / 2, longest), [each for each in descriptors if each is not None])
+
+    def _sleep(self, seconds: float, descriptors: list[int]) -> None:
+        queues = [self._connections.ports[id].completions for id in self._awaiting_device]
+        for queue in queues:
+            queue.arm()
+            descriptors.append(queue.descriptor)
+        self._poll_devices()  # a queue does not signal a completion from before it was armed
+        if self._agenda.ready:
+            return
+        readable = self.router.channel.inbox.wait(seconds, [self._agenda.descriptor, *descriptors])
+        if self._agenda.descriptor in readable:
+            self._agenda.acknowledge()
+        for queue in queues:
+            if queue.descriptor in readable:
+                queue.awake()

@@ -1,0 +1,45 @@
+"""Runs actions at planned times after a start."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Iterable
+from operator import itemgetter
+
+TimedAction = tuple[float, Callable[[], object]]
+
+
+class Timetable:
+    """Actions with their times in seconds. Those with equal times run in the given order."""
+
+    def __init__(self, actions: Iterable[TimedAction]) -> None:
+        self._actions = deque(sorted(actions, key=itemgetter(0)))
+        self._closed = threading.Event()
+        self._started_at: float | None = None
+
+    def begin(self) -> None:
+        """Run the actions for time 0, and then start the clock and a thread for the others. Later calls do nothing."""
+        if self._started_at is not None:
+            return
+        while self._actions and self._actions[0][0] == 0:
+            self._actions.popleft()[1]()
+        self._started_at = time.monotonic()
+        if self._actions:
+            threading.Thread(target=self._run, name="faults", daemon=True).start()
+
+    @property
+    def elapsed_s(self) -> float:
+        """The seconds since `begin`, or -1 before it."""
+        return -1.0 if self._started_at is None else time.monotonic() - self._started_at
+
+    def _run(self) -> None:
+        for at, action in self._actions:
+            if self._closed.wait(max(0.0, at - self.elapsed_s)):
+                return
+            action()
+
+    def close(self) -> None:
+        """Cancel the actions that have not run yet."""
+        self._closed.set()

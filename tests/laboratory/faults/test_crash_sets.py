@@ -1,0 +1,81 @@
+"""Crashes of a fraction of the processes, the grouping of many processes, and their short descriptions."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from rayrdma import After, Byzantine, Crash, CrashSet, Experiment, RunConfig, ScalingConfig, make_topology
+from rayrdma.clusters.placement import Placement
+from rayrdma.laboratory.faults.listing import list_faults
+from rayrdma.laboratory.studies.scale.run import ScaleConfig, choose_survivors
+from tests.cli.command import Command
+
+RING = make_topology("ring", processes=20)
+
+
+def faults_of(*faults):
+    return (
+        Experiment("mm-paxos", scaling=ScalingConfig(topology=RING), run=RunConfig(seed=3), faults=faults)
+        .scenario()
+        .faults
+    )
+
+
+@pytest.mark.parametrize(("choice", "fraction"), [("random", 0.6), ("worst", 0.6), ("worst", None)])
+def test_a_set_is_that_of_rayrdma_scale(choice, fraction):
+    alive, _ = choose_survivors(ScaleConfig(RING, choice, fraction, seed=3))
+    assert faults_of(CrashSet(choice, fraction)) == tuple(Crash(process=id) for id in range(20) if not alive[id])
+
+
+def test_random_sets_add_up():
+    late = After("send", 1)
+    faults = faults_of(CrashSet("random", 0.5), Crash(process=0), Byzantine(1, "silent"), CrashSet("random", 0.3, late))
+    assert len({fault.process for fault in faults}) == 18
+    assert [fault.at for fault in faults[2:]] == [0] * 10 + [late] * 6
+
+
+def test_a_run_with_a_set_is_replayed(capsys, tmp_path):
+    options = "--topology", "petersen", "--crash", "random@1", "--fraction", 0.6, "--json", "--out", tmp_path
+    result = Command(capsys)("run", "mm-paxos-linear", *options).json
+    assert (len(result["faults"]), len(result["decisions"])) == (6, 4)
+    assert Command(capsys)("replay", f"{result['folder']}/replay.json").code == 0
+
+
+@pytest.mark.parametrize(
+    ("options", "text"),
+    [
+        ("--crash random", "as in random:0.6"),
+        ("--crash random:60", "less than 1"),
+        ("--crash random:60%", "random:0.6@0"),
+        ("--crash random:0.6,random:0.6", "leave none"),
+        ("--crash worst", "give a topology"),
+        ("--fraction 0.5", "--fraction needs"),
+        ("--processes 1000000 --topology ring --engine ray", "rayrdma scale"),
+        ("--processes 100000 --engine ray", "select a sparse graph"),
+    ],
+)
+def test_wrong_usage_is_one_line(capsys, options, text):
+    Command(capsys).fails(64, [text], "run", "mm-paxos-linear", *options.split())
+
+
+@given(st.integers(1, 2000), st.lists(st.integers(0, 64), min_size=1, max_size=20))
+def test_the_cores_decide_the_actors_but_not_the_nodes(n, cores):
+    placement = Placement.of(n, n, len(cores), None, graph=True)
+    processes, memories = placement.actors(cores)
+    assert processes == memories
+    for node, parties in enumerate(placement.parties()):
+        groups = [group.members for group in processes if group.machine == node]
+        assert [f"p{member}" for members in groups for member in members] == parties[: len(parties) // 2]
+        assert len(groups) <= max(1, cores[node]) if n > 16 else len(groups) == len(parties) // 2
+
+
+def test_a_thousand_processes_use_every_core():
+    processes, _ = Placement.of(1000, 0, 3, None, graph=False).actors([4, 2, 1])
+    assert sorted(group.machine for group in processes) == [0, 0, 0, 0, 1, 1, 2]
+
+
+def test_many_faults_are_merged():
+    many = [f"p{id}" for id in range(100) if id != 50]
+    listed = list_faults([*(f"{name}@0" for name in many), "m1@2", f"p50|{','.join(many)}@1-2"])
+    assert listed == "99 processes (p0-p49, p51-p99)@0, m1@2, p50|99 processes (p0-p49, p51-p99)@1-2"
+    assert list_faults(["p0@0", "p1@0"]) == "p0@0, p1@0"
