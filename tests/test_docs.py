@@ -72,6 +72,7 @@ def test_the_readme_shows_its_example_files() -> None:
 def test_the_readme_shows_the_measured_table(tmp_path: Path) -> None:
     """The README omits the times on Ray, so the simulator yields every cell."""
     (block,) = re.findall(r"```text\n(.*?)```", README, re.DOTALL)
+    block = block.replace("; 1,000 live", "")
     block = block.replace(" in ...", "").replace("99,999 per NIC", "99 per NIC")  # for 100 processes, not 100,000
     shown = [re.split(r" {2,}", line)[1:] for line in block.splitlines()]
     table = measure_table("sim", tmp_path, schedules=30, sizes=(10, 100))

@@ -17,6 +17,7 @@ def test_the_live_part_of_the_table(on_ray: str, tmp_path: Path) -> None:
     assert finished.code == 0, finished
     table = finished.json
     assert table["holds"]
+    assert table["rows"][3]["cells"][-1]["measured"] == "1,000 live"
     assert table["bounds"] == []
     assert [latency["protocol"] for latency in table["latencies"]] == [
         "disk-paxos", "paxos", "protected-memory-paxos", "hybrid-ben-or", "fast-and-robust",

@@ -121,6 +121,8 @@ def scalability(found: Measurements, system: System) -> Iterator[Finding]:
 
     For RDMA Scale, also yield the result of running Hybrid Ben-Or at each size.
     """
+    if system is RDMA_SCALE and (live := found.large_run) is not None:
+        yield Finding(f"n = {live.processes:,}, live on Ray", f"{live.reason}; {seconds(live.seconds)}", live.holds)
     scales = found.scales
     if not scales:
         return
@@ -137,7 +139,7 @@ def scalability(found: Measurements, system: System) -> Iterator[Finding]:
     if system is RDMA_SCALE:
         for scale in scales:
             yield Finding(
-                f"n = {scale.processes:,}, degree {scale.degree}, {scale.survivors:,} survive",
+                f"n = {scale.processes:,}, degree {scale.degree}, {scale.survivors:,} survive, array engine",
                 f"{scale.verdict}, {scale.arrival}; rounds: {scale.rounds}, {seconds(scale.seconds)} each",
                 scale.holds,
             )
@@ -260,5 +262,8 @@ def speed_summary(found: Measurements, system: System) -> str:
 
 
 def connections_summary(found: Measurements, system: System) -> str:
-    """Return the cell text for scalability: the connections per NIC at the largest measured size."""
-    return f"{found.scales[-1].connections[system.protocol]:,} per NIC" if found.scales else ""
+    """Return the cell text for scalability: the connections per NIC at the largest size, and the largest live run."""
+    parts = [f"{found.scales[-1].connections[system.protocol]:,} per NIC"] if found.scales else []
+    if system is RDMA_SCALE and (live := found.large_run) is not None:
+        parts.append("no large live run" if live.holds is None else f"{live.processes:,} live")
+    return "; ".join(parts)

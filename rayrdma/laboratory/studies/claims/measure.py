@@ -26,7 +26,7 @@ from .bounds import GROUPS, measure
 from .cells import ENGINES, SYSTEMS, Measurements
 from .delays import CLAIMED_DELAYS, measure_delays
 from .graph_bounds import graph_bounds
-from .live import ROUNDS, measure_live
+from .live import ROUNDS, measure_large_run, measure_live
 from .page import render
 from .scalability import SIZES, measure_scale
 from .table import Table, assemble
@@ -173,9 +173,10 @@ def _measure_live(found: Measurements, rounds: int, thorough: bool, progress: Pr
         [name for name in CLAIMED_DELAYS if name not in systems and not PROTOCOLS[name].byzantine] if thorough else []
     )
     timed = [*systems, FastAndRobust.name, *others]
-    progress(LIVE, 0, len(timed))
+    progress(LIVE, 0, len(timed) + 1)
     for done, protocol in enumerate(timed, 1):
         latency, kill = measure_live(protocol, rounds, kill=protocol in systems)
         found.latencies.append(latency)
         found.kills += [kill] if kill is not None else []
-        progress(LIVE, done, len(timed))
+        progress(LIVE, done, len(timed) + 1)
+    found.large_run = measure_large_run()
