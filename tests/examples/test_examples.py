@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma import Experiment, RunConfig, ScalingConfig
+from rayrdma import CrashSet, Experiment, RunConfig, ScalingConfig, make_topology
 from rayrdma.laboratory.bench.ports import free_port
 from rayrdma.laboratory.studies.exploration.exploration import explore
 from tests.cli.command import ROOT, environment
@@ -36,6 +36,16 @@ def test_own_protocol(tmp_path: Path) -> None:
     assert lines[1].startswith("p0@0, p2@0 crashed: decided after 1000 rounds; 1 of 3 processes decided 'green'")
     assert lines[2].startswith("m0@0 crashed: blocked")
     assert "needs 1 of 1 memories, 0 alive" in lines[2]
+
+
+def test_the_protocol_for_a_thousand_processes_agrees_under_an_adversary() -> None:
+    result = Experiment(
+        f"{EXAMPLES}/thousand.py:ProxyVoting",
+        scaling=ScalingConfig(topology=make_topology("petersen")),
+        run=RunConfig(schedule="adversary", rounds=20),
+        faults=[CrashSet("random", 0.6, at=20)],
+    ).run()
+    assert (result.verdict, result.rounds) == ("decided", 20)
 
 
 def test_its_own_check_is_applied_and_can_fail(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""The README's examples and Ray Client on the Ray that ``ray start --head`` gives a user."""
+"""The README's examples, a thousand processes and Ray Client on the Ray that ``ray start --head`` gives a user."""
 
 import os
 import sys
@@ -47,6 +47,7 @@ def test_jobs_and_clients_work_with_rays_own_workers(authenticated):
         wait_for(lambda: heads.is_listening(agent), "the agent that runs jobs", heads.START_TIMEOUT_S)
         assert "apples after the kill: 3" in submit("inventory.py")
         assert "survivors: ['p0', 'p9'], violations: []" in submit("mm_experiment.py")
+        assert "decided: 400 of 1000 processes decided" in submit("thousand.py")
         replica = run(sys.executable, "-c", CLIENT, f"ray://127.0.0.1:{client}")
     # This shows that the Ray was a stock one: the fork server would be the parent of its workers.
     assert replica.split() == [str(min(os.nice(0) + RAYS_NICE_INCREMENT, MAX_NICE)), "raylet"]
