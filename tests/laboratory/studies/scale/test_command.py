@@ -57,7 +57,7 @@ def test_a_run_that_takes_too_many_rounds_is_given_up(rayrdma: Command) -> None:
 
 
 USAGE = [  # what the command alone knows of, or else `test_scale` has it
-    (["--crash", "random", "--fraction", "most"], ["--fraction", "'most' is not a valid"]),
+    (["--crash", "random", "--fraction", "most"], ["Invalid value for '--fraction'"]),  # typer words the rest
     (["--crash", "everybody"], ["'everybody'", "none, random"]),
     (["--processes", "301", "--degree", "5"], ["301 processes of degree 5", "must be even"]),
     (["--processes", "0"], ["1 or more"]),
