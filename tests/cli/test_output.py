@@ -89,7 +89,7 @@ def test_ctrl_c_ends_it_without_a_word_while_modules_load(monkeypatch: pytest.Mo
 def test_our_own_mistake_is_one_line_and_70(
     rayrdma: Command, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: Exception
 ) -> None:
-    def run(*_: object) -> None:
+    def run(*_: object, **__: object) -> None:
         raise error
 
     monkeypatch.setattr(Experiment, "run", run)

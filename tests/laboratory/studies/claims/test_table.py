@@ -169,7 +169,7 @@ def test_what_a_nic_has_to_hold_is_counted(simulated: Table) -> None:
         "RDMA Scale": ["4 at n = 10, 16 at n = 100", "5 at n = 10, 17 at n = 100"],
     }
     assert [scale.verdict for scale in simulated.scales] == ["decided", "decided"]
-    assert "n = 100, degree 16, 30 survive: decided, asynchronous; rounds: " in findings(
+    assert "n = 100, degree 16, 30 survive, array engine: decided, asynchronous; rounds: " in findings(
         simulated, "Processes in network", "RDMA Scale"
     )
 
