@@ -28,7 +28,7 @@ pytestmark = pytest.mark.live
 GRAPH = make_topology("random-regular", processes=2000, degree=16)
 ENDLESS = (
     *("-m", "rayrdma", "scale", "--topology", "random-regular", "--degree", "16", "--processes", "2000"),
-    *("--shards", "2", "--max-rounds", "1000000000"),
+    *("--shards", "2", "--coin", "local", "--max-rounds", "1000000000"),
 )
 """With local coins and mixed inputs: nobody will ever decide."""
 
