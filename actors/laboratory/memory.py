@@ -31,7 +31,7 @@ from rayrdma.model.operations import OPERATION_NAMES
 from rayrdma.model.regions import Region
 from rayrdma.transports.connection import Connection
 from rayrdma.transports.multiplex import BatchService, max_batch_bytes
-from rayrdma.transports.ray_channel import ChannelServer, make_channel, unlink_semaphores
+from rayrdma.transports.ray_channel import ChannelServer, make_channel, unlink_orphaned_semaphores, unlink_semaphores
 from rayrdma.transports.service import MemoryService, as_bytes
 from rayrdma.transports.shared_space import space_in
 from rayrdma.transports.shm import Segment, ShmConnection
@@ -221,11 +221,12 @@ class MemoryHost(ParticipantHost):
 
     def close(self) -> None:
         """Release all resources. Services and connections are closed before the ports and memories that they use."""
-        unlink_semaphores()  # a set-up that has failed has left them
         for _, service, _, _ in self._relayed:
             service.close()
         for server in self._servers:
             server.close()
+        unlink_semaphores()  # a set-up that has failed has left them
+        unlink_orphaned_semaphores()
         for _, _, connection, port in self._relayed:
             connection.close()
             port.close()

@@ -290,8 +290,10 @@ class Participants:
             if party.alive and party.host == self._host:
                 _signal(party.pid, signal.SIGCONT)
         calls = [party.actor.close.remote() for party in parties if party.alive and not away(party.node)]
-        with contextlib.suppress(RayActorError, RayTaskError, GetTimeoutError):
-            ray.get(calls, timeout=5)
+        ray.wait(calls, num_returns=len(calls), timeout=5)  # `get` would return as soon as one actor is found dead
+        for call in calls:
+            with contextlib.suppress(RayActorError, RayTaskError, GetTimeoutError):
+                ray.get(call, timeout=0)  # Ray logs an error that nobody has fetched
         for party in parties:
             ray.kill(party.actor)
         for segment in self._segments.values():

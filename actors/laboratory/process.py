@@ -18,7 +18,13 @@ from rayrdma.actors.laboratory.wiring import MemoryAddress, Peer, Wiring
 from rayrdma.actors.ray_support.nodes import this_node_id
 from rayrdma.transports.links import LINK_TIMEOUT_S, link_timeout_error
 from rayrdma.transports.multiplex import max_batch_bytes
-from rayrdma.transports.ray_channel import ChannelEnd, make_channel, this_actor, unlink_semaphores
+from rayrdma.transports.ray_channel import (
+    ChannelEnd,
+    make_channel,
+    this_actor,
+    unlink_orphaned_semaphores,
+    unlink_semaphores,
+)
 from rayrdma.transports.tcp import TcpEnd
 
 FILES_PER_LINK = 3
@@ -77,7 +83,7 @@ class ProcessHost(ProcessGroup, ParticipantHost):
         requests = make_channel(address.actor, address.node, max_batch_bytes(self.connections.layout.declared))
         replies = ray.get(address.actor.accept.remote(self._ids[0], requests, this_actor(), address.node))
         end = ChannelEnd(requests, replies)
-        end.greet()
+        end.greet(lambda: ray.get(address.actor.whereabouts.remote()))
         self.connections.add_link(memories, end)
 
     def _connect_tcp(self, address: MemoryAddress, memories: list[int], secret: str) -> None:
@@ -91,6 +97,11 @@ class ProcessHost(ProcessGroup, ParticipantHost):
                 raise link_timeout_error(address.server)
             time.sleep(POLL_INTERVAL_S)
             link.collect()
+
+    def close(self) -> None:
+        """Release the host's resources, and those that a peer has left by dying in the set-up."""
+        super().close()
+        unlink_orphaned_semaphores()
 
 
 ProcessActor = ray.remote(num_cpus=0, max_restarts=0, max_task_retries=0, max_concurrency=8)(ProcessHost)

@@ -346,7 +346,9 @@ def ray_lost_error(what: str, error: RayError) -> EnvironmentProblem:
     # Ray's message is long and may be a traceback. The reason is its last line, apart from a trailing "The actor never
     # ran".
     *_, why = (line for line in text.splitlines() if not line.startswith("The actor never ran"))
-    return EnvironmentProblem(f"Ray lost {what}{f' on {machine[1]}' if machine else ''}: {why.split('. ')[0]}")
+    place = f" on {machine[1]}" if machine else ""
+    reason = why.split(". ")[0].rstrip(".")
+    return EnvironmentProblem(f"Ray lost {what}{place}: {reason}; check the node and its free RAM, and run again")
 
 
 def _one_line_reason(error: BaseException) -> str:

@@ -22,6 +22,7 @@ import os
 import re
 import threading
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -36,6 +37,7 @@ CHANNEL = "ray-channel"
 MAX_FAST_POLLS = 200
 SLOW_POLL_INTERVAL_S = 0.001
 MAX_SERVER_POLL_INTERVAL_S = 0.002
+GREETING_TIMEOUT_S = 30
 _MIN_SLEEP_S = 0.00005  # the seconds that the OS adds to any sleep; for a shorter pause, yield the CPU instead
 
 
@@ -60,9 +62,35 @@ def channel_bytes(frame_bytes: int) -> int:
 
 def unlink_semaphores() -> None:
     """Unlink the semaphore files of this process's open channels. The channels keep working without the files."""
-    for file in set(re.findall(r"/dev/shm/sem\.(?:hdr|obj)\S+", Path("/proc/self/maps").read_text())):
-        with contextlib.suppress(FileNotFoundError):
-            os.unlink(file)
+    own = _mapped_inodes(Path("/proc/self"))
+    for inode, file in _semaphore_files("*").items():
+        if inode in own:
+            file.unlink(missing_ok=True)
+
+
+def unlink_orphaned_semaphores() -> None:
+    """Unlink the semaphore files of this node's channels that no process has open, as after a death in the set-up."""
+    if files := _semaphore_files(os.environ.get("RAY_RAYLET_PID", "")):
+        used = {inode for process in Path("/proc").glob("[0-9]*") for inode in _mapped_inodes(process)}
+        for inode in files.keys() - used:
+            files[inode].unlink(missing_ok=True)
+
+
+def _semaphore_files(raylet_pid: str) -> dict[int, Path]:
+    files = {}
+    for kind in "hdr", "obj":
+        for file in Path("/dev/shm").glob(f"sem.{kind}{raylet_pid}-*"):
+            with contextlib.suppress(FileNotFoundError):
+                files[file.stat().st_ino] = file
+    return files
+
+
+def _mapped_inodes(process: Path) -> set[int]:
+    """Return the inodes of a process's semaphores. Names would not do, because a creator maps a temporary one."""
+    try:
+        return {*map(int, re.findall(rb"(\d+) +/dev/shm/sem\.", (process / "maps").read_bytes()))}
+    except OSError:  # the process has exited, or belongs to another user
+        return set()
 
 
 class ChannelServer:
@@ -137,10 +165,19 @@ class ChannelEnd:
         requests.ensure_registered_as_writer()
         replies.ensure_registered_as_reader()
 
-    def greet(self) -> None:
-        """Do one empty round trip, after which both ends have the channels open."""
-        self._requests.write(b"", timeout=30)
-        self._replies.read(timeout=30)
+    def greet(self, check_peer: Callable[[], object] = bool) -> None:
+        """Do one empty round trip, after which both ends have the channels open.
+
+        Args:
+            check_peer: called once a second until the reply arrives. It should raise if the peer has died.
+        """
+        self._requests.write(b"", timeout=GREETING_TIMEOUT_S)
+        for _ in range(GREETING_TIMEOUT_S):
+            with contextlib.suppress(RayChannelTimeoutError):
+                self._replies.read(timeout=1)
+                return
+            check_peer()
+        self._replies.read(timeout=0)
 
     def number(self) -> int:
         """Return the sequence number for the next request."""
