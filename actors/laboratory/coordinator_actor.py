@@ -105,7 +105,9 @@ class CoordinatorHost:
     def circumstances(self) -> list[str]:
         """Return what, apart from the protocol, may have kept the last round from deciding."""
         found = [text for number, node in enumerate(self._nodes) if (text := self._describe_losses(number, node))]
-        if self._round is not None and self._round.was_busy_at_timeout:
+        if self._round is not None and self._round.had_slow_actor:
+            found.append("an actor was too slow or paused, so a longer --timeout may help")
+        elif self._round is not None and self._round.was_busy_at_timeout:
             found.append("messages were still arriving at the timeout, so a longer --timeout may help")
         return found
 

@@ -15,7 +15,7 @@ import ray
 from ray.exceptions import RayActorError
 
 from rayrdma.actors.laboratory.participants import Participant, Participants
-from rayrdma.actors.laboratory.wiring import HostStatus, InstanceReport
+from rayrdma.actors.laboratory.wiring import ACTORS_ANSWER, FIRST_TURN, HostStatus, InstanceReport
 from rayrdma.actors.process.omega import HANG_TIMEOUT_S
 from rayrdma.laboratory.faults.network import Network
 from rayrdma.laboratory.faults.plan import Restart
@@ -114,6 +114,12 @@ class RoundMonitor:
         """Whether messages were still being delivered shortly before the round's timeout."""
         return self._last_delivery_at > self._timeout_at - min(RECENT_S, self._scenario.timeout / 2)
 
+    @property
+    def had_slow_actor(self) -> bool:
+        """Whether a correct process was still waiting for its actor at the round's timeout."""
+        correct = (each for each in self._reports if not (each.process in self._byzantine or each.absent))
+        return any(each.waiting_for in (FIRST_TURN, ACTORS_ANSWER) for each in correct)
+
     def _start(self) -> None:
         # Start p0 last: it is the initial leader, and the start-up of the others would slow it down.
         for party in reversed(self._participants.processes):
@@ -126,9 +132,10 @@ class RoundMonitor:
         for host in self._hosts.values():
             call = host.party.actor.run_round.remote(self._instance, self._scenario.timeout, began, gone)
             self._calls[call] = host, self._on_reports
+        may_linger = self._scenario.protocol.goes_on or self._participants.dead_memories or self._network.partitions
         for host in self._hosts.values():
-            # Any other actor returns as soon as its processes are done.
-            if self._scenario.protocol.goes_on or not self._byzantine.isdisjoint(host.party.members):
+            # Any other actor returns as soon as its processes and their operations are done.
+            if may_linger or not self._byzantine.isdisjoint(host.party.members):
                 self._calls[host.party.actor.settled.remote(self._instance)] = host, self._on_settled
 
     def _gone(self) -> list[int]:

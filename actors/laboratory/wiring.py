@@ -18,6 +18,8 @@ from rayrdma.model.regions import Value
 from rayrdma.model.trace import Decided, Event
 
 MESSAGES, BEATS = "messages", "beats"
+FIRST_TURN, ACTORS_ANSWER = "its first turn", "its actor to answer"
+"""What a process waits for if its actor, and not its protocol, holds it up."""
 
 
 @dataclass(frozen=True)
@@ -168,7 +170,7 @@ class InstanceReport:
 
         ``place`` is the source location at which its code is stuck, or None if its actor does not respond at all.
         """
-        what = "its actor to answer" if place is None else f"its own code to return ({place})"
+        what = ACTORS_ANSWER if place is None else f"its own code to return ({place})"
         return cls(process, False, None, 0, 0.0, 0.0, False, what, None, absent=absent)
 
 

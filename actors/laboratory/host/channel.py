@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict, deque
 from collections.abc import Collection
+from time import monotonic
 from typing import Annotated
 
 import msgspec
@@ -14,6 +15,10 @@ from rayrdma.transports.links import Inbox, Outbox
 
 BUNDLE_BYTES = 65_536
 """A bundle ends with the parcel that takes it past this size."""
+MAX_UNSENT_BYTES = 1 << 22
+"""A process gets no turn while a full link holds back more than this of its messages."""
+STALL_TIMEOUT_S = 1.0
+"""A link that has taken nothing for so long holds back no sender, or a paused or Byzantine host could block all."""
 PARCEL_OVERHEAD_BYTES, RECEIVER_BYTES = 24, 5
 
 
@@ -47,7 +52,7 @@ class HostChannel:
 
     Attributes:
         unsent: for each host, the parcels that its link has not taken yet. Hosts without any are left out.
-        unsent_bytes: the size of those parcels, by their sender.
+        unsent_bytes: the size of those parcels, by their sender and host.
         gone: the hosts that have left the round or are lost. Their parcels are discarded. Any thread may replace it.
     """
 
@@ -62,7 +67,8 @@ class HostChannel:
         self._instance = instance
         self.gone = gone
         self.unsent: defaultdict[int, deque[Parcel]] = defaultdict(deque)
-        self.unsent_bytes: defaultdict[int, int] = defaultdict(int)
+        self.unsent_bytes: defaultdict[tuple[int, int], int] = defaultdict(int)
+        self._sent_at = dict.fromkeys(self._outbox.addresses, monotonic())
         self._sent = Counter(dict.fromkeys(self._outbox.addresses, 0))
         self._received = self._sent.copy()
         for earlier in [each for each in self._arrived if each < instance]:
@@ -71,7 +77,14 @@ class HostChannel:
     def post(self, host: int, parcel: Parcel) -> None:
         """Queue a parcel for `flush`."""
         self.unsent[host].append(parcel)
-        self.unsent_bytes[parcel.sender] += parcel.size
+        self.unsent_bytes[parcel.sender, host] += parcel.size
+
+    def holds_back(self, sender: int) -> bool:
+        """Return whether a process must wait for a full link."""
+        return bool(self.unsent) and any(
+            self.unsent_bytes[sender, host] > MAX_UNSENT_BYTES and monotonic() < self._sent_at[host] + STALL_TIMEOUT_S
+            for host in self.unsent
+        )
 
     def flush(self) -> None:
         """Send as many of the queued parcels as the links take."""
@@ -92,8 +105,9 @@ class HostChannel:
         if host not in self.gone and not self._outbox.offer(host, Bundle(self._instance, self._sent[host], parcels)):
             return False
         self._sent[host] += 1
+        self._sent_at[host] = monotonic()
         for parcel in parcels:
-            self.unsent_bytes[parcel.sender] -= queue.popleft().size
+            self.unsent_bytes[parcel.sender, host] -= queue.popleft().size
         return True
 
     def receive(self) -> tuple[int, list[Parcel]] | None:

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
+from collections.abc import Iterator
 from types import NoneType
 from typing import Any
 
 from rayrdma.actors.laboratory.host.router import Mailbox
-from rayrdma.actors.laboratory.wiring import InstanceReport
+from rayrdma.actors.laboratory.wiring import FIRST_TURN, InstanceReport
 from rayrdma.actors.process.live_process import DUE, MAX_MESSAGES_PER_STEP, LiveProcess
 from rayrdma.model.regions import Record, Value
 
-MAX_OPERATIONS_PER_TURN = 256
-"""Shared memory responds within the call, so without this limit a loop that polls it would never yield (X3)."""
+MAX_OPERATIONS_PER_TURN = 128
+"""Shared memory responds within the call, so without this limit a loop that polls it would never yield (X3). It
+also bounds the recursion in which each response issues the next queued operation.
+"""
 
 
 class HostedProcess(LiveProcess):
@@ -37,12 +40,16 @@ class HostedProcess(LiveProcess):
         self._last_prompt_operation = self._posted + MAX_OPERATIONS_PER_TURN
         if self._main is None:
             self.begin(self.input)
+        elif self.finished:  # the operations that it has not awaited still take effect
+            self._poll_memories()
         else:
             # Handling every message keeps a flood from delaying the messages behind it for more than one turn.
             for _ in range(1 + len(self.mailbox.envelopes) // MAX_MESSAGES_PER_STEP):
                 self.step()
                 if self.finished:
                     break
+        if self.finished:
+            return bool(self._postponed)
         return bool(self.ready or self._postponed or self.mailbox.envelopes or self._omega.leader != self._seen_leader)
 
     def poll_device(self) -> bool:
@@ -50,7 +57,7 @@ class HostedProcess(LiveProcess):
         return self._poll_memories()
 
     def _decode(self, payload: Any) -> Record:
-        return payload  # type: ignore[no-any-return]  # the router has decoded it, once for all local receivers
+        return payload  # type: ignore[no-any-return]  # the router has decoded it
 
     @property
     def next_timer(self) -> float:
@@ -58,10 +65,9 @@ class HostedProcess(LiveProcess):
         timers = [*self._timers, *self._pollers]
         return min(map(DUE, timers)) if timers else math.inf
 
-    @property
-    def unreceived(self) -> int:
-        """The number of messages that have arrived, and that the protocol has not asked for."""
-        return sum(map(len, self._inbox.values()))
+    def unreceived(self) -> Iterator[tuple[int, Record]]:
+        """Yield the messages that have arrived and that the protocol has not asked for, with their senders."""
+        return ((sender, message) for arrivals in self._inbox.values() for _, sender, message, _ in arrivals)
 
     @property
     def has_done_its_part(self) -> bool:
@@ -78,7 +84,7 @@ class HostedProcess(LiveProcess):
             seconds=self.elapsed() if self.decided else 0.0,
             order=(self.decided_ns - self.epoch_ns) / 1e9 if shares_clock else self.decision_depth,
             stopped=self.stopped,
-            waiting_for="" if self.finished else self.waiting_for() if self.has_begun else "its first turn",
+            waiting_for="" if self.finished else self.waiting_for() if self.has_begun else FIRST_TURN,
             trace=self.log,
             signatures=(self.signatures.made, self.signatures.verified),
             refusals=self.refusals,

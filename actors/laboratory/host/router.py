@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict, deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from heapq import heappop, heappush
 from itertools import count
 from typing import Any
 
 from rayrdma.actors.laboratory.host.agenda import Agenda
+from rayrdma.actors.laboratory.host.backlog import CHECK_INTERVAL_BYTES, QUEUE_ENTRY_BYTES, check_backlog
 from rayrdma.actors.laboratory.host.channel import HostChannel, Parcel
 from rayrdma.actors.laboratory.host.partitions import LiveNetwork
-from rayrdma.model.errors import EnvironmentProblem, ProtocolError, UsageError
+from rayrdma.model.errors import ProtocolError, UsageError
 from rayrdma.model.protocol import Protocol, read_message
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.transports.links import Envelope
@@ -21,10 +22,6 @@ MESSAGE_BYTES = 65_536
 MAX_RECEIVERS_PER_PARCEL = 8192
 MAX_DELIVERIES_PER_COLLECT = 100_000
 """Further frames stay in their links until these messages are handled, which slows their senders down."""
-MAX_QUEUED_BYTES = 1 << 30
-"""The limit on the messages in one host that no process has received yet."""
-QUEUE_ENTRY_BYTES = 112
-CHECK_INTERVAL_BYTES = 1 << 26
 
 
 class Mailbox:
@@ -59,7 +56,7 @@ class Router:
 
     Attributes:
         mailboxes: those of the local processes that still run. Messages for any other local process are discarded.
-        count_unreceived: returns how many messages the processes have taken from their mailboxes, and still keep.
+        unreceived: returns the messages that the processes have taken from their mailboxes and keep, with the senders.
     """
 
     def __init__(
@@ -78,14 +75,12 @@ class Router:
         self._agenda = agenda
         self.channel = channel
         self.mailboxes: dict[int, Mailbox] = {}
-        self.count_unreceived: Callable[[], int] = int
+        self.unreceived: Callable[[], Iterable[tuple[int, Record]]] = list
         # The latest message, which collects receivers for as long as its sender repeats it.
         self._open = -1, 0, b""
         self._receivers: list[int] = []
         self._held: list[tuple[float, int, int, Envelope]] = []  # by partitions
         self._numbers = count()
-        self._volumes: defaultdict[int, int] = defaultdict(int)  # estimated bytes, by sender
-        self._routed = 0
         self._unchecked_bytes = 0
 
     def send(self, sender: int, to: int, depth: int, message: Any) -> None:
@@ -96,7 +91,7 @@ class Router:
             UsageError: the encoded message is longer than `MESSAGE_BYTES`.
         """
         if to == sender:
-            self._account(sender, 1, 0)
+            self._account(1, 0)
             return self._put(Envelope(0, sender, depth, message), (to,))
         if to not in self._host_of:
             last = len(self._host_of) - 1
@@ -123,13 +118,13 @@ class Router:
         by_host = defaultdict(list)
         for receiver in self._receivers:
             by_host[self._host_of[receiver]].append(receiver)
-        self._account(sender, len(self._receivers), len(payload))
         self._receivers = []
         for host, receivers in by_host.items():
             parcel = Parcel(sender, receivers, depth, payload)
             if host == self._host:
                 self._deliver(parcel)
             else:
+                self._account(1, parcel.size)
                 self.channel.post(host, parcel)
 
     def collect(self, now: float) -> None:
@@ -143,7 +138,6 @@ class Router:
             for parcel in parcels:
                 left -= len(parcel.receivers)
                 if self._host_of.get(parcel.sender) == host:
-                    self._account(parcel.sender, len(parcel.receivers), len(parcel.payload))
                     self._deliver(parcel)
 
     @property
@@ -155,6 +149,12 @@ class Router:
         message: Any = read_message(self._protocol, parcel.payload)
         if message is None:  # a Byzantine process can send anything
             return None
+        if len(parcel.receivers) > 1 and not _is_immutable(message):
+            # A receiver that modified a shared message would change what the sender has told the others.
+            for receiver in filter(self.mailboxes.__contains__, parcel.receivers):
+                self._deliver(Parcel(parcel.sender, [receiver], parcel.depth, parcel.payload))
+            return None
+        self._account(len(parcel.receivers), len(parcel.payload))
         envelope = Envelope(0, parcel.sender, parcel.depth, message)
         if not self._network.partitions:
             return self._put(envelope, parcel.receivers)
@@ -172,23 +172,25 @@ class Router:
                 ready[receiver] = None
                 mailbox.delivered += 1
 
-    def _account(self, sender: int, receivers: int, payload_bytes: int) -> None:
-        """Record a message's size, and raise EnvironmentProblem before a flood exhausts the node's RAM."""
-        size = payload_bytes + QUEUE_ENTRY_BYTES * receivers
-        self._volumes[sender] += size
-        self._routed += receivers
-        self._unchecked_bytes += size
-        if self._unchecked_bytes < CHECK_INTERVAL_BYTES:
-            return
-        self._unchecked_bytes = 0
-        queued = self.count_unreceived() + len(self._held)
-        queued += sum(len(mailbox.envelopes) for mailbox in self.mailboxes.values())
-        queued += sum(len(parcel.receivers) for queue in self.channel.unsent.values() for parcel in queue)
-        total_bytes = sum(self._volumes.values())
-        if queued * total_bytes / self._routed > MAX_QUEUED_BYTES:
-            busiest = max(self._volumes, key=self._volumes.__getitem__)
-            raise EnvironmentProblem(
-                f"an actor's queue is full with {queued:,} messages that no process has received, and p{busiest} has "
-                f"sent {self._volumes[busiest] / total_bytes:.0%} of its traffic; send fewer, receive them, or lower "
-                "--processes-per-actor"
-            )
+    def _account(self, receivers: int, payload_bytes: int) -> None:
+        """Record that a message is queued, and check the backlog when that is due."""
+        self._unchecked_bytes += payload_bytes + QUEUE_ENTRY_BYTES * receivers
+        if self._unchecked_bytes > CHECK_INTERVAL_BYTES:
+            self._unchecked_bytes = 0
+            check_backlog(self._queued())
+
+    def _queued(self) -> Iterator[tuple[int, object]]:
+        yield from self.unreceived()
+        yield from ((envelope.sender, envelope.payload) for *_, envelope in self._held)
+        for mailbox in self.mailboxes.values():
+            yield from ((envelope.sender, envelope.payload) for envelope in mailbox.envelopes)
+        for parcels in self.channel.unsent.values():
+            yield from ((parcel.sender, parcel) for parcel in parcels)
+
+
+def _is_immutable(message: Record) -> bool:
+    try:
+        hash(message)
+    except TypeError:
+        return False
+    return True

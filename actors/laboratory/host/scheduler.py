@@ -15,8 +15,6 @@ from rayrdma.actors.laboratory.host.router import Router
 
 FLUSH_INTERVAL_S = 0.002
 """How long outgoing messages and operations wait for those of further turns."""
-MAX_UNSENT_BYTES = 1 << 22
-"""A process gets no turn while full links hold back more than this of its messages."""
 MAX_IDLE_SPINS = 2000
 """How often an idle host polls a Ray channel or an RDMA device before it sleeps between polls."""
 POLL_INTERVAL_S = 0.001
@@ -52,16 +50,17 @@ class Scheduler:
         self._agenda = agenda
         self._connections = connections
         self._faults = faults
+        self._awaiting_memory: set[int] = set()
         self._awaiting_device: set[int] = set()
         self._idle_spins = 0
         router.mailboxes = {id: process.mailbox for id, process in processes.items()}
-        router.count_unreceived = lambda: sum(processes[id].unreceived for id in router.mailboxes)
+        router.unreceived = lambda: (each for id in router.mailboxes for each in processes[id].unreceived())
         agenda.restart(processes)
 
     def run(self, deadline: float, is_ended: Callable[[], bool], on_settled: Callable[[], None]) -> None:
-        """Run until all processes have finished and their messages have left, or the round is ended or times out."""
+        """Run until all processes, operations and sends have finished, or the round is ended or times out."""
         was_settled = False
-        while self.router.mailboxes or self.router.channel.unsent:
+        while self._has_work():
             due = self._collect_events()
             self._give_turns(due, deadline)
             self.flush()
@@ -72,8 +71,11 @@ class Scheduler:
                 return
             if due:
                 self._idle_spins = 0
-            if self.router.mailboxes or self.router.channel.unsent:
+            if self._has_work():
                 self._wait(deadline)
+
+    def _has_work(self) -> bool:
+        return bool(self.router.mailboxes or self._awaiting_memory or self.router.channel.unsent)
 
     def flush(self) -> None:
         """Send the queued operations and messages."""
@@ -109,7 +111,7 @@ class Scheduler:
             process.stopped = True
         elif id in self._faults.paused:  # the end of the pause wakes it
             return None
-        elif self.router.channel.unsent_bytes.get(id, 0) > MAX_UNSENT_BYTES:
+        elif self.router.channel.holds_back(id):
             return self._agenda.wake_at(id, monotonic() + POLL_INTERVAL_S)
         else:
             self.turns += 1
@@ -125,8 +127,7 @@ class Scheduler:
         if restarts and process.has_begun:
             process.crash_and_restart(restarts.popleft(), process.input)
             self.router.mailboxes[id] = process.mailbox
-        has_more = not process.finished and process.take_turn()
-        if has_more or restarts:
+        if process.take_turn() or restarts:
             self._agenda.wake(id)
 
     def _record_state(self, id: int, process: HostedProcess) -> None:
@@ -134,13 +135,17 @@ class Scheduler:
         if process.finished:
             self.awaited.discard(id)
             self.router.mailboxes.pop(id, None)
-            return
-        if not self._awaits_return and process.settled:
-            self.awaited.discard(id)
-        if (due := process.next_timer) < math.inf:
-            self._agenda.wake_at(id, due)
-        if id in self._connections.ports and process.pending_memories:
-            self._awaiting_device.add(id)
+        else:
+            if not self._awaits_return and process.settled:
+                self.awaited.discard(id)
+            if (due := process.next_timer) < math.inf:
+                self._agenda.wake_at(id, due)
+        if process.stopped or not process.pending_memories:
+            self._awaiting_memory.discard(id)
+        else:
+            self._awaiting_memory.add(id)
+            if id in self._connections.ports:
+                self._awaiting_device.add(id)
 
     def _wait(self, deadline: float) -> None:
         """Return when a process may have an event."""

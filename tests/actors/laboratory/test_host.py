@@ -21,12 +21,13 @@ from rayrdma import (
     Permission,
     Protocol,
     ProtocolError,
+    Record,
     Region,
     Restart,
     UsageError,
     everyone,
 )
-from rayrdma.actors.laboratory.host import hosted_process, router, scheduler
+from rayrdma.actors.laboratory.host import backlog, channel, hosted_process, router
 from rayrdma.actors.laboratory.host.channel import Bundle, Parcel
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.laboratory.simulator.engine import simulate
@@ -102,10 +103,11 @@ def test_a_full_link_slows_only_its_sender_and_drops_nothing(monkeypatch, is_los
             await process.sleep(0)
 
     monkeypatch.setattr(links, "HIGH_WATER_MARK", 2)
+    monkeypatch.setattr(channel, "STALL_TIMEOUT_S", 1000)
     with hosts_of(scenario_of(stream), *HALVES) as (first, second), ThreadPoolExecutor() as threads:
         sending = threads.submit(first.run_round, 1, 30, 0)
         wait_for(lambda: (status := first.status(1, (), 4)) and status.settled == {1}, "the sender's neighbour")
-        assert first._channel.unsent_bytes[0] <= scheduler.MAX_UNSENT_BYTES + router.MESSAGE_BYTES
+        assert first._channel.unsent_bytes[0, 2] <= channel.MAX_UNSENT_BYTES + router.MESSAGE_BYTES
         if is_lost:
             first.status(1, [2], 2)
         else:
@@ -160,6 +162,68 @@ class Flooding(Behaviour):
             await self.process.receive(Word)
 
 
+@pytest.fixture
+def small_queue(monkeypatch):
+    monkeypatch.setattr(backlog, "MAX_QUEUED_BYTES", 1 << 20)
+    monkeypatch.setattr(router, "CHECK_INTERVAL_BYTES", 1 << 18)
+
+
+def test_messages_that_were_received_do_not_fill_the_queue(small_queue):
+    async def talk(process):
+        if process.id == 2:
+            for number in range(1000):
+                process.send(3, Word(number))
+        if process.id < 2:
+            for _ in range(50):
+                process.send(1 - process.id, Word("x" * 60_000))
+                await process.receive(Word)
+            process.send(3, Word("done"))
+        if process.id == 3:
+            await process.receive(Word, sender=0)
+
+    assert len(decisions(scenario_of(talk), range(4))) == 4
+
+
+def test_a_stalled_host_blocks_no_other_and_gets_its_messages_later(monkeypatch):
+    async def stream(process):
+        for number in range(200):
+            if process.id == 0:
+                process.broadcast(Word(f"{number:60000}"))
+            assert int((await process.receive(Word))[1].value) == number
+
+    monkeypatch.setattr(links, "HIGH_WATER_MARK", 2)
+    monkeypatch.setattr(channel, "STALL_TIMEOUT_S", 0.05)
+    with hosts_of(scenario_of(stream), *HALVES) as (first, second), ThreadPoolExecutor() as threads:
+        threads.submit(first.run_round, 1, 30, 0)
+        first.settled(1)
+        assert first.status(1, (), 4).settled == {0, 1}
+        assert run_round([second])[3].decided
+
+
+class Pile(Record, frozen=True):
+    cards: list[str]
+
+
+def test_a_receiver_cannot_change_what_the_others_receive():
+    async def draw(process):
+        if process.id == 0:
+            process.broadcast(Pile(["ace"]))
+        return (await process.receive(Pile))[1].cards.pop()
+
+    assert decisions(scenario_of(draw, messages=(Pile,)), range(4)) == dict.fromkeys(range(4), "ace")
+
+
+def test_operations_that_a_process_has_not_awaited_outlive_its_return():
+    async def write_and_leave(process):
+        if process.id == 0:
+            return len([process.write(0, "door", 0, number + 1) for number in range(3000)])
+        while await process.read(0, "door", 0) != 3000:
+            await process.sleep(1)
+        return 3000
+
+    assert decisions(scenario_of(write_and_leave, 2, memories=1), [0], [1]) == {0: 3000, 1: 3000}
+
+
 def test_a_flood_starves_nobody():
     async def pass_on(process):
         while process.id > 1 and (await process.receive(Word))[0] == 0:
@@ -180,12 +244,11 @@ def test_a_flood_starves_nobody():
         (-1, 1, ProtocolError, "only p0 to p3 exist"),
     ],
 )
-def test_a_sender_is_named_for_what_cannot_be_delivered(monkeypatch, to, size, error, text):
+def test_a_sender_is_named_for_what_cannot_be_delivered(small_queue, to, size, error, text):
     async def send_forever(process):
         for number in range(10**9):
             process.send(to, Word(f"{number:{size}}"))
 
-    monkeypatch.setattr(router, "MAX_QUEUED_BYTES", 1 << 20)
     with pytest.raises(error, match=text):
         decisions(scenario_of(send_forever), range(4))
 
