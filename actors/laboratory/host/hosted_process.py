@@ -17,6 +17,8 @@ MAX_OPERATIONS_PER_TURN = 128
 """Shared memory responds within the call, so without this limit a loop that polls it would never yield (X3). It
 also bounds the recursion in which each response issues the next queued operation.
 """
+EXTRA_STEPS_PER_TURN = 4
+"""A turn also handles what the process sends to itself, which saves a pass of the scheduler."""
 
 
 class HostedProcess(LiveProcess):
@@ -43,14 +45,16 @@ class HostedProcess(LiveProcess):
         elif self.finished:  # the operations that it has not awaited still take effect
             self._poll_memories()
         else:
-            # Handling every message keeps a flood from delaying the messages behind it for more than one turn.
-            for _ in range(1 + len(self.mailbox.envelopes) // MAX_MESSAGES_PER_STEP):
-                self.step()
-                if self.finished:
-                    break
-        if self.finished:
-            return bool(self._postponed)
-        return bool(self.ready or self._postponed or self.mailbox.envelopes or self._omega.leader != self._seen_leader)
+            self.step()
+        # Handling every message keeps a flood from delaying the messages behind it for more than one turn.
+        envelopes = self.mailbox.envelopes
+        steps_left = EXTRA_STEPS_PER_TURN + len(envelopes) // MAX_MESSAGES_PER_STEP
+        while not self.finished:
+            if not (steps_left and (envelopes or self.ready)):
+                return bool(envelopes or self.ready or self._postponed or self._omega.leader != self._seen_leader)
+            self.step()
+            steps_left -= 1
+        return bool(self._postponed)
 
     def poll_device(self) -> bool:
         """Take the responses that have arrived, and return whether there were any."""

@@ -44,7 +44,12 @@ class Mailbox:
 
     def send(self, to: int, instance: int, depth: int, message: Record) -> None:
         """Send a message without blocking."""
-        self._router.send(self._process, to, depth, message)
+        if to != self._process:
+            return self._router.send(self._process, to, depth, message)
+        # The process is taking its turn, so it need not be woken.
+        self.envelopes.append(Envelope(0, to, depth, message))
+        self.delivered += 1
+        self._router.account(1, 0)
 
 
 class Router:
@@ -90,9 +95,6 @@ class Router:
             ProtocolError: there is no such receiver.
             UsageError: the encoded message is longer than `MESSAGE_BYTES`.
         """
-        if to == sender:
-            self._account(1, 0)
-            return self._put(Envelope(0, sender, depth, message), (to,))
         if to not in self._host_of:
             last = len(self._host_of) - 1
             raise ProtocolError(f"p{sender} sent a message to process {to}, but only p0 to p{last} exist")
@@ -124,7 +126,7 @@ class Router:
             if host == self._host:
                 self._deliver(parcel)
             else:
-                self._account(1, parcel.size)
+                self.account(1, parcel.size)
                 self.channel.post(host, parcel)
 
     def collect(self, now: float) -> None:
@@ -154,7 +156,7 @@ class Router:
             for receiver in filter(self.mailboxes.__contains__, parcel.receivers):
                 self._deliver(Parcel(parcel.sender, [receiver], parcel.depth, parcel.payload))
             return None
-        self._account(len(parcel.receivers), len(parcel.payload))
+        self.account(len(parcel.receivers), len(parcel.payload))
         envelope = Envelope(0, parcel.sender, parcel.depth, message)
         if not self._network.partitions:
             return self._put(envelope, parcel.receivers)
@@ -172,7 +174,7 @@ class Router:
                 ready[receiver] = None
                 mailbox.delivered += 1
 
-    def _account(self, receivers: int, payload_bytes: int) -> None:
+    def account(self, receivers: int, payload_bytes: int) -> None:
         """Record that a message is queued, and check the backlog when that is due."""
         self._unchecked_bytes += payload_bytes + QUEUE_ENTRY_BYTES * receivers
         if self._unchecked_bytes > CHECK_INTERVAL_BYTES:
