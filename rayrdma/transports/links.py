@@ -13,7 +13,6 @@ sends a longer one is disconnected.
 
 from __future__ import annotations
 
-import contextlib
 import select
 import time
 from collections.abc import Iterable, Mapping
@@ -52,6 +51,7 @@ class Frame(msgspec.Struct, frozen=True, array_like=True):
     body: msgspec.Raw
 
 
+_POLLIN = int(zmq.POLLIN)  # arithmetic on the enum takes microseconds
 _decode_frame = msgspec.msgpack.Decoder(Frame).decode
 
 
@@ -98,10 +98,12 @@ class Inbox:
             except zmq.Again:
                 self._empty = True
                 return None
-            with contextlib.suppress(*MALFORMED_DATA_ERRORS):
+            try:
                 frame = _decode_frame(data)
-                if not self._guarded or data.get(SENDER) == str(frame.host):
-                    return frame
+            except MALFORMED_DATA_ERRORS:
+                continue
+            if not self._guarded or data.get(SENDER) == str(frame.host):
+                return frame
 
     def wait(self, seconds: float, others: Iterable[int] = ()) -> frozenset[int]:
         """Block until a frame may be available, a descriptor in ``others`` is readable, or ``seconds`` have passed.
@@ -110,7 +112,7 @@ class Inbox:
             The descriptors in ``others`` that are readable.
         """
         if not self._empty:
-            self._empty = not self._socket.get(zmq.EVENTS) & zmq.POLLIN
+            self._empty = not self._socket.get(zmq.EVENTS) & _POLLIN
         poller = select.poll()
         for descriptor in (self._descriptor, *others):
             poller.register(descriptor, select.POLLIN)

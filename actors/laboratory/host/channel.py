@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict, deque
+from collections import defaultdict, deque
 from collections.abc import Collection
 from time import monotonic
 from typing import Annotated
@@ -30,11 +30,6 @@ class Parcel(msgspec.Struct, frozen=True, array_like=True, gc=False):
     depth: int
     payload: bytes
 
-    @property
-    def size(self) -> int:
-        """An upper bound on the encoded size, in bytes."""
-        return PARCEL_OVERHEAD_BYTES + RECEIVER_BYTES * len(self.receivers) + len(self.payload)
-
 
 class Bundle(msgspec.Struct, frozen=True, array_like=True):
     """The body of a frame. ``number`` counts the bundles of one link in one instance, from 0."""
@@ -51,7 +46,7 @@ class HostChannel:
     """One host's links to all the others.
 
     Attributes:
-        unsent: for each host, the parcels that its link has not taken yet. Hosts without any are left out.
+        unsent: for each host, the parcels that its link has not taken yet, if any, with bounds on their sizes.
         unsent_bytes: the size of those parcels, by their sender and host.
         gone: the hosts that have left the round or are lost. Their parcels are discarded. Any thread may replace it.
     """
@@ -66,18 +61,19 @@ class HostChannel:
         """Switch to an instance, and discard what is left of earlier ones."""
         self._instance = instance
         self.gone = gone
-        self.unsent: defaultdict[int, deque[Parcel]] = defaultdict(deque)
+        self.unsent: defaultdict[int, deque[tuple[Parcel, int]]] = defaultdict(deque)
         self.unsent_bytes: defaultdict[tuple[int, int], int] = defaultdict(int)
         self._sent_at = dict.fromkeys(self._outbox.addresses, monotonic())
-        self._sent = Counter(dict.fromkeys(self._outbox.addresses, 0))
+        self._sent = defaultdict(int, dict.fromkeys(self._outbox.addresses, 0))
         self._received = self._sent.copy()
         for earlier in [each for each in self._arrived if each < instance]:
             del self._arrived[earlier]
 
     def post(self, host: int, parcel: Parcel) -> None:
         """Queue a parcel for `flush`."""
-        self.unsent[host].append(parcel)
-        self.unsent_bytes[parcel.sender, host] += parcel.size
+        size = PARCEL_OVERHEAD_BYTES + RECEIVER_BYTES * len(parcel.receivers) + len(parcel.payload)
+        self.unsent[host].append((parcel, size))
+        self.unsent_bytes[parcel.sender, host] += size
 
     def holds_back(self, sender: int) -> bool:
         """Return whether a process must wait for a full link."""
@@ -94,12 +90,12 @@ class HostChannel:
             if not queue:
                 del self.unsent[host]
 
-    def _send_bundle(self, host: int, queue: deque[Parcel]) -> bool:
+    def _send_bundle(self, host: int, queue: deque[tuple[Parcel, int]]) -> bool:
         parcels = []
         size = 0
-        for parcel in queue:
+        for parcel, parcel_size in queue:
             parcels.append(parcel)
-            size += parcel.size
+            size += parcel_size
             if size > BUNDLE_BYTES:
                 break
         if host not in self.gone and not self._outbox.offer(host, Bundle(self._instance, self._sent[host], parcels)):
@@ -107,8 +103,13 @@ class HostChannel:
         self._sent[host] += 1
         self._sent_at[host] = monotonic()
         for parcel in parcels:
-            self.unsent_bytes[parcel.sender, host] -= queue.popleft().size
+            self.unsent_bytes[parcel.sender, host] -= queue.popleft()[1]
         return True
+
+    @property
+    def has_early_parcels(self) -> bool:
+        """Whether `receive` still has parcels that came before their instance began, which no socket signals."""
+        return bool(self._arrived[self._instance])
 
     def receive(self) -> tuple[int, list[Parcel]] | None:
         """Return the next parcels of this instance with the host that sent them, or None if there are none.

@@ -126,7 +126,7 @@ class Router:
             if host == self._host:
                 self._deliver(parcel)
             else:
-                self.account(1, parcel.size)
+                self.account(1, len(payload))
                 self.channel.post(host, parcel)
 
     def collect(self, now: float) -> None:
@@ -135,7 +135,10 @@ class Router:
             _, _, receiver, envelope = heappop(self._held)
             self._put(envelope, (receiver,))
         left = MAX_DELIVERIES_PER_COLLECT
-        while left > 0 and (arrived := self.channel.receive()) is not None:
+        # A frame per process: a lone process then handles its message before the costly search for another one.
+        for _ in range(len(self.mailboxes) or 1):
+            if left <= 0 or (arrived := self.channel.receive()) is None:
+                return
             host, parcels = arrived
             for parcel in parcels:
                 left -= len(parcel.receivers)
@@ -187,7 +190,7 @@ class Router:
         for mailbox in self.mailboxes.values():
             yield from ((envelope.sender, envelope.payload) for envelope in mailbox.envelopes)
         for parcels in self.channel.unsent.values():
-            yield from ((parcel.sender, parcel) for parcel in parcels)
+            yield from ((parcel.sender, parcel) for parcel, _ in parcels)
 
 
 def _is_immutable(message: Record) -> bool:

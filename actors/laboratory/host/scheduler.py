@@ -64,6 +64,8 @@ class Scheduler:
             due = self._collect_events()
             self._give_turns(due, deadline)
             self.flush()
+            if due and not self._agenda.ready:
+                os.sched_yield()  # ZeroMQ's thread may need this core to send
             if not (was_settled or self.awaited):
                 was_settled = True
                 on_settled()
@@ -149,7 +151,7 @@ class Scheduler:
 
     def _wait(self, deadline: float) -> None:
         """Return when a process may have an event."""
-        if self._agenda.ready:
+        if self._agenda.ready or self.router.channel.has_early_parcels:
             return None
         seconds = min(deadline, self._agenda.next_timer, self.router.next_release) - monotonic()
         descriptors = [link.descriptor for link in self._connections.links if link.is_waiting]
