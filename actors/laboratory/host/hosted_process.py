@@ -40,6 +40,8 @@ class HostedProcess(LiveProcess):
     def take_turn(self) -> bool:
         """Start the protocol, or handle all events that have arrived. Return whether another turn is due at once."""
         self._last_prompt_operation = self._posted + MAX_OPERATIONS_PER_TURN
+        envelopes = self.mailbox.envelopes
+        arrived = len(envelopes)
         if self._main is None:
             self.begin(self.input)
         elif self.finished:  # the operations that it has not awaited still take effect
@@ -47,10 +49,10 @@ class HostedProcess(LiveProcess):
         else:
             self.step()
         # Handling every message keeps a flood from delaying the messages behind it for more than one turn.
-        envelopes = self.mailbox.envelopes
-        steps_left = EXTRA_STEPS_PER_TURN + len(envelopes) // MAX_MESSAGES_PER_STEP
+        steps_left = EXTRA_STEPS_PER_TURN + arrived // MAX_MESSAGES_PER_STEP
         while not self.finished:
-            if not (steps_left and (envelopes or self.ready)):
+            is_flooding_itself = len(envelopes) > arrived + MAX_MESSAGES_PER_STEP
+            if is_flooding_itself or not (steps_left and (envelopes or self.ready)):
                 return bool(envelopes or self.ready or self._postponed or self._omega.leader != self._seen_leader)
             self.step()
             steps_left -= 1

@@ -42,7 +42,7 @@ class Mailbox:
         """Return the next message, whose payload is already decoded, or None if there is none."""
         return self.envelopes.popleft() if self.envelopes else None
 
-    def send(self, to: int, instance: int, depth: int, message: Record) -> None:
+    def send(self, to: int, instance: int, depth: int, message: Any) -> None:
         """Send a message without blocking."""
         if to != self._process:
             return self._router.send(self._process, to, depth, message)
