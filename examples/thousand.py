@@ -14,7 +14,7 @@ MAX_POLLS = 128
 
 class Votes(rayrdma.Record, frozen=True):
     poll: int
-    votes: dict[int, int]
+    votes: tuple[tuple[int, int], ...]
 
 
 class ProxyVoting(rayrdma.Protocol):
@@ -50,7 +50,7 @@ class ProxyVoting(rayrdma.Protocol):
         for memory in self.process.reach:
             first = await self.process.compare_and_swap(memory, "ballots", poll, None, value)
             votes[memory] = value if first is None else first
-        self.process.broadcast(Votes(poll, votes))
+        self.process.broadcast(Votes(poll, tuple(votes.items())))
 
     async def count(self, poll):
         """Wait for the votes of a majority, and count them."""
@@ -73,7 +73,7 @@ if __name__ == "__main__":
             CrashSet("random", 0.1, at=After("send", 1500)),
         ],
         run=RunConfig(engine="ray", timeout=120),
-    ).run(activity=lambda what, done, total: print(f"{what}: {done} of {total}", flush=True))
+    ).run(activity=lambda what, done, total: print(f"{what}: {done} of {total} done", flush=True))
     print(f"{result.verdict}: {result.reason}")
     print(f"crashes: {len(result.faults) - len(result.never_struck)}, violations: {result.violations}")
     raise SystemExit(result.exit_code)

@@ -100,7 +100,7 @@ class CoordinatorHost:
         if self._round is None:
             return self._participants.activity
         alive = set(range(self._scenario.n)) - self._participants.dead_processes - self._scenario.byzantine().keys()
-        return "waiting for processes", len(self._round.settled & alive), len(alive)
+        return "running the surviving processes", len(self._round.settled & alive), len(alive)
 
     def circumstances(self) -> list[str]:
         """Return what, apart from the protocol, may have kept the last round from deciding."""

@@ -173,7 +173,7 @@ class Participants:
         reserve_files(len(shared))
         host_of = {process: party.id for process, party in self._by_process.items()}
         calls = [party.actor.open.remote(carrier, self._secrets, host_of) for party, carrier in carriers.items()]
-        opened = self._complete("creating memories", calls)
+        opened = self._complete("preparing memory actors", calls)
         self._segments = {memory: Segment.attach(self._wiring.segment_path(memory)) for memory in shared}
         return [
             MemoryAddress(party.members, party.actor, party.node, carrier, *found)

@@ -134,7 +134,7 @@ def run(
     )
     is_large = engine == "ray" and (processes or (graph.n if graph is not None else 0)) > MAX_DEFAULT_ACTORS
     with _verdict_first(as_json), progress_reporter(lines=is_large and not as_json) as report:
-        result = planned.run(lambda done, rounds: report("rounds finished", done, rounds), activity=report)
+        result = planned.run(lambda done, rounds: report("running rounds", done, rounds), activity=report)
     print_command_result(result, as_json, show_result)
     defaults = RunConfig()
     ray_options = {

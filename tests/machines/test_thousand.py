@@ -22,7 +22,7 @@ def run(protocol, *faults, timeout=120, activity=None):
     tell([result.verdict, result.reason, result.never_struck, result.transports, time.monotonic() - began])
 
 def kill_once(what, done, total, commands=["kill 2"]):
-    if what == "waiting for processes" and commands:
+    if what == "running the surviving processes" and commands:
         act(commands.pop())
 
 crashes = CrashSet("random", 0.5), CrashSet("random", 0.1, After("swap", 1))

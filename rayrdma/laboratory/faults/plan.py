@@ -21,6 +21,7 @@ from typing import Any
 from rayrdma.model.errors import UsageError
 
 from .behaviour import Behaviour
+from .listing import list_faults
 
 OPERATIONS = ("read", "write", "permission", "swap", "send", "operation")
 """The operation types that `After` can count. ``operation`` counts all memory operations, and ``send`` messages."""
@@ -326,6 +327,7 @@ _RESTART = re.compile(r"p(\d+)@(\d+(?:\.\d+)?):restart(?::(\d+))?")
 _MACHINE = re.compile(r"node(\d+)@(\d+(?:\.\d+)?)")
 _PAUSE = re.compile(r"p(\d+)@(\d+(?:\.\d+)?)-(\d+(?:\.\d+)?)")
 _PARTITION = re.compile(r"([^@]+)@(\d+(?:\.\d+)?)-(\d+(?:\.\d+)?)(?:\+(\d+(?:\.\d+)?))?")
+_RANGE = re.compile(r"([pm])(\d{1,5})-\1(\d{1,5})")  # no run has a higher number
 _PARTY = re.compile(r"([pm]|node)(\d+)")
 
 
@@ -347,7 +349,7 @@ def parse_crashes(text: str) -> list[Crash | Restart | MachineCrash]:
         if match is None:
             raise UsageError(
                 f"{part!r} is not a crash; write p0@write:2 (after an operation), m2@0 (at a time), p1@4:restart "
-                "(a restart), node1@3 (a whole node) or random:0.6@0 (a fraction of the processes)"
+                "(a restart at a time), node1@3 (a whole node) or random:0.6@0 (a fraction of the processes)"
             )
         kind, number, operation, count, time = match.groups()
         at: float | After = After(operation, int(count)) if operation else float(time)
@@ -407,10 +409,19 @@ def parse_partitions(text: str) -> list[Partition]:
                 "@1-4+2 to add a latency of 2 instead"
             )
         sides, at, until, slow = match.groups()
-        named = tuple(tuple(party.strip() for party in side.split(",")) for side in re.split("[|>]", sides))
+        named = tuple(tuple(_parse_side(side)) for side in re.split("[|>]", sides))
         late = None if slow is None else float(slow)
         partitions.append(Partition(named, float(at), float(until), late, one_way=">" in sides))
     return partitions
+
+
+def _parse_side(text: str) -> Iterator[str]:
+    """Yield the names on one side of a partition, such as ``p0-p499,m3``."""
+    for name in map(str.strip, text.split(",")):
+        if (match := _RANGE.fullmatch(name)) and (numbers := range(int(match[2]), int(match[3]) + 1)):
+            yield from (f"{match[1]}{number}" for number in numbers)
+        else:
+            yield name
 
 
 def expand_node_faults(faults: Iterable[Fault | MachineCrash], machines: Sequence[Sequence[str]]) -> Iterator[Fault]:
@@ -456,7 +467,9 @@ def check_faults(faults: Iterable[Fault], processes: int, memories: int) -> None
         for kind, number, count in _named_parties(fault, processes, memories):
             if not 0 <= number < count:
                 available = f"{kind[0]}0 to {kind[0]}{count - 1}" if count else "none"
-                raise UsageError(f"fault {fault} names {kind} {number}, but the run has {available}")
+                raise UsageError(
+                    f"fault {list_faults([str(fault)])} names {kind} {number}, but the run has {available}"
+                )
         duplicate_error = ""
         match fault:
             case Crash(process, memory):

@@ -192,7 +192,7 @@ def _describe_waits(undecided: Mapping[int, str]) -> Iterator[str]:
         if len(others) < (1 if is_long else MAX_LISTED_WAITERS):
             yield from (f"p{id} {_wait(what)}" for id in (first, *others))
         else:
-            yield f"p{first} and {len(others)} more: {what}"
+            yield f"p{first} and {len(others)} more{':' if isinstance(what, Shortfall) else ' wait for'} {what}"
     if is_long:
         yield f"{sum(len(ids) for _, ids in groups[MAX_LISTED_WAITS:])} more with other waits"
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 
 from rich.console import Console
@@ -17,6 +18,8 @@ from .result import BLOCKED, DECIDED, DONE, UNKNOWN, VIOLATED, Result
 __all__ = ["COLOURS", "REDIRECTED_WIDTH_COLUMNS", "console", "grid", "print_indented", "show_facts", "show_result"]
 
 COLOURS = {DECIDED: "green", DONE: "green", VIOLATED: "red", BLOCKED: "yellow", UNKNOWN: "yellow"}
+_ABSENCES = re.compile(r"; ((?:p\d+|each of \d[^;]*) (?:was cut off|is on a machine)[^'\"]*)$")
+"""The end of a reason that names the correct processes for which a round did not wait."""
 
 
 def show_result(console: Console, result: Result) -> None:
@@ -38,6 +41,8 @@ def _result_rows(result: Result) -> Iterator[tuple[str, str]]:
         yield from _log_rows(result)
     else:
         yield from _decision_rows(result)
+    if result.verdict == DECIDED and (absences := _ABSENCES.search(result.reason)):
+        yield "undecided", absences[1]
     times = [round.first_decision_seconds for round in result.round_log if round.first_decision_seconds is not None]
     if len(times) == 1:
         yield "time", f"{seconds(times[0])} to the first decision"

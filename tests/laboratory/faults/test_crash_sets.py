@@ -1,12 +1,19 @@
 """Crashes of a fraction of the processes, the grouping of many processes, and their short descriptions."""
 
+from dataclasses import replace
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from rich.console import Console
 
-from rayrdma import After, Byzantine, Crash, CrashSet, Experiment, RunConfig, ScalingConfig, make_topology
+from rayrdma import After, Byzantine, Crash, CrashSet, Experiment, RunConfig, ScalingConfig, UsageError, make_topology
 from rayrdma.clusters.placement import Placement
 from rayrdma.laboratory.faults.listing import list_faults
+from rayrdma.laboratory.faults.plan import parse_partitions
+from rayrdma.laboratory.results.recording import Recording
+from rayrdma.laboratory.results.terminal import show_result
+from rayrdma.laboratory.simulator.engine import simulate
 from rayrdma.laboratory.studies.scale.run import ScaleConfig, choose_survivors
 from tests.cli.command import Command
 
@@ -79,3 +86,20 @@ def test_many_faults_are_merged():
     listed = list_faults([*(f"{name}@0" for name in many), "m1@2", f"p50|{','.join(many)}@1-2"])
     assert listed == "99 processes (p0-p49, p51-p99)@0, m1@2, p50|99 processes (p0-p49, p51-p99)@1-2"
     assert list_faults(["p0@0", "p1@0"]) == "p0@0, p1@0"
+
+
+def test_a_partition_takes_ranges():
+    assert parse_partitions("p0-p2, m1-m1|p7@0-3")[0].sides == (("p0", "p1", "p2", "m1"), ("p7",))
+    for wrong in "p2-p0", "p0-m2", "p0-p99999999999":
+        with pytest.raises(UsageError, match="is not a valid name"):
+            parse_partitions(f"{wrong}|p7@0-3")
+
+
+@pytest.mark.parametrize(("absent", "row"), [([2], "p2"), (range(2, 50), "each of 48 processes (p2-p49)")])
+def test_the_summary_names_those_who_were_cut_off(capsys, absent, row):
+    experiment = Experiment("paxos")
+    observation = next(simulate(experiment.scenario())).observation
+    recording = Recording(experiment.scenario(), "ray", None)
+    recording.add(replace(observation, absent=dict.fromkeys(absent, "was cut off")))
+    show_result(Console(), recording.result())
+    assert f"undecided {row} was cut off" in " ".join(capsys.readouterr().out.split())
