@@ -37,6 +37,7 @@ def page(
     faults: Sequence[str] = (),
     rounds: int = 1,
     made_by: tuple[Scenario, Choices] | None = None,
+    violation_at: int | None = None,
 ) -> str:
     """Return a self-contained HTML page with the space-time diagram of one round.
 
@@ -49,6 +50,8 @@ def page(
         rounds: the number of rounds in the run. ``observation`` is the last of them.
         made_by: the scenario and scheduling choices of the round. They let the simulator rerun it to show process state
             that the trace does not record.
+        violation_at: the position of the event with which a violation first shows, in the trace or, if there is none,
+            in the log. The page opens at that event.
     """
     corrected: dict[int, float] = {}
     live = observation.trace is None
