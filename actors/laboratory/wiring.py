@@ -208,4 +208,5 @@ def observe(scenario: Scenario, reports: Sequence[InstanceReport]) -> Observatio
         },
         log=events,
         graph=scenario.graph,
+        live=True,
     )

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections.abc import Sequence
 from functools import cache, reduce
 from operator import or_
 from typing import Any, ClassVar, NamedTuple
 
 import msgspec
 
+from .consensus import CONSENSUS
 from .errors import ProtocolError, RayrdmaError
+from .observation import Check
 from .process import Process
 from .regions import MALFORMED_DATA_ERRORS, Record, Region, Value, decode_checked
 from .tasks import describe_protocol_error
@@ -35,6 +38,7 @@ class Protocol(ABC):
 
     Attributes:
         name: the protocol's name on the command line.
+        problem: the checks that define what the protocol solves. The default is consensus, and ``()`` has none.
         messages: the message types that the protocol sends. No other type is decoded from a peer.
         needs_processes: the minimum number of processes.
         needs_memories: whether the protocol requires at least one memory.
@@ -44,11 +48,11 @@ class Protocol(ABC):
             False, those operations cost the same as remote ones, which is how P18 counts.
         needs_resilience: whether the protocol waits for n - f responses, and so must know the number of crashes f that
             the graph tolerates.
-        binary: whether only 0 and 1 can be proposed and decided.
+        binary: whether only 0 and 1 can be proposed.
         elects: whether the protocol uses the failure detector Omega to choose a leader.
         byzantine: whether the protocol's guarantees hold with Byzantine processes.
-        decides: whether the processes decide a value. Those of a register protocol do not; they set ``settled`` when
-            they finish.
+        decides: whether the processes decide a value. Those of a register protocol do not; they return, or set
+            ``settled``, when they finish.
         recovers: whether a crashed process may restart, keeping only what it wrote to ``process.stable``.
         clients: how many of the processes (those with the highest ids) only send requests and never lead.
         goes_on: whether a process keeps running after it decides, to help the others. A round then ends when every
@@ -61,6 +65,7 @@ class Protocol(ABC):
     """
 
     name: ClassVar[str]
+    problem: ClassVar[Sequence[Check]] = CONSENSUS
     messages: ClassVar[tuple[type[Record], ...]] = ()
     needs_processes: ClassVar[int] = 1
     needs_memories: ClassVar[bool] = True

@@ -1,66 +1,53 @@
-"""Checks of the properties that every consensus protocol must have (P19, section 3).
-
-Agreement and termination apply only to processes that are not Byzantine. Validity is weak: if no process is Byzantine,
-the decided value must have been proposed; otherwise any value is valid.
-
-Values are compared in encoded form, so 1, 1.0 and True are three different values, as they are on the wire.
-"""
+"""Termination: which of the processes that still wait at the end of a run had to decide."""
 
 from __future__ import annotations
 
-from rayrdma.model.regions import ENCODE
-from rayrdma.model.trace import Decided
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 
-from .observation import Check, Observation, Violation
+from rayrdma.model.consensus import CONSENSUS as OUTCOME
+from rayrdma.model.consensus import agreement, integrity, validity
+from rayrdma.model.protocol import Protocol
 
+from .observation import Observation, Violation
 
-def agreement(observation: Observation) -> Violation | None:
-    """Check uniform agreement: no two processes decide differently, even if one of them crashes later."""
-    decided: dict[int, Decided] = {}
-    for other in observation.decisions:
-        first = decided.setdefault(other.slot, other)
-        if other.value is not first.value and ENCODE(other.value) != ENCODE(first.value):
-            where = f" in slot {other.slot}" if other.slot else ""
-            return Violation(
-                "agreement",
-                f"p{first.process} decided {first.value!r} at {first.time:g}, "
-                f"p{other.process} decided {other.value!r} at {other.time:g}{where}",
-            )
-    return None
-
-
-def validity(observation: Observation) -> Violation | None:
-    """Check that each decided value was proposed by some process. Runs with Byzantine processes are exempt."""
-    # A log decides batches of client requests, not inputs. The linearizability check covers those.
-    if observation.byzantine or observation.protocol.clients:
-        return None
-    proposed = {ENCODE(value) for value in observation.inputs}
-    for decided in observation.decisions:
-        if ENCODE(decided.value) not in proposed:
-            return Violation("validity", f"p{decided.process} decided {decided.value!r}, which nobody proposed")
-    return None
-
-
-def integrity(observation: Observation) -> Violation | None:
-    """Check that only the run's processes decide, and that each decides once, or once per slot in slot order."""
-    seen: dict[int, int] = {}
-    for decided in observation.decisions:
-        if not 0 <= decided.process < observation.n:
-            return Violation("integrity", f"p{decided.process} decided, but there are p0 to p{observation.n - 1}")
-        if decided.slot <= seen.get(decided.process, -1):
-            return Violation("integrity", f"p{decided.process} decided twice, the second time {decided.value!r}")
-        seen[decided.process] = decided.slot
-    return None
+# Releases also offered the checks of consensus here.
+__all__ = ["OUTCOME", "agreement", "integrity", "validity"]
 
 
 def termination(observation: Observation) -> Violation | None:
     """Check that every live process decides.
 
-    This check is not in `OUTCOME`, because a run with more faults than the protocol tolerates is allowed to block.
+    No problem includes this check, because a run with more faults than the protocol tolerates is allowed to block.
     """
-    for process, wait in observation.undecided.items():
+    for process, wait in blocked(observation).items():
         return Violation("termination", f"p{process} never decides: it waits for ever ({wait})")
     return None
 
 
-OUTCOME: tuple[Check, ...] = (agreement, validity, integrity)
+@dataclass(frozen=True)
+class TerminatesIf:
+    """The part of a problem that requires decisions only in the runs that meet a condition.
+
+    Like `termination`, it makes a single run blocked, and is a violation only in a search.
+    """
+
+    condition: Callable[[Observation], bool]
+
+    def __call__(self, observation: Observation) -> Violation | None:
+        return termination(observation)
+
+
+def has_own_termination(protocol: type[Protocol]) -> bool:
+    """Return whether a protocol's problem says when its processes must decide."""
+    return any(isinstance(part, TerminatesIf) for part in protocol.problem)
+
+
+def must_terminate(observation: Observation) -> bool:
+    """Return whether the protocol's problem requires every live process to decide in this run."""
+    return all(part.condition(observation) for part in observation.protocol.problem if isinstance(part, TerminatesIf))
+
+
+def blocked(observation: Observation) -> Mapping[int, str]:
+    """Return the processes that had to decide and did not, each with what it waits for."""
+    return observation.undecided if observation.undecided and must_terminate(observation) else {}

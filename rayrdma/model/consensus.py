@@ -1,0 +1,55 @@
+"""Checks of the properties that every consensus protocol must have (P19, section 3).
+
+Agreement applies only to processes that are not Byzantine. Validity is weak: if no process is Byzantine, the decided
+value must have been proposed; otherwise any value is valid.
+
+Values are compared in encoded form, so 1, 1.0 and True are three different values, as they are on the wire.
+"""
+
+from __future__ import annotations
+
+from .observation import Check, Observation, Violation
+from .regions import ENCODE
+from .trace import Decided
+
+
+def agreement(observation: Observation) -> Violation | None:
+    """Check uniform agreement: no two processes decide differently, even if one of them crashes later."""
+    decided: dict[int, Decided] = {}
+    for other in observation.decisions:
+        first = decided.setdefault(other.slot, other)
+        if other.value is not first.value and ENCODE(other.value) != ENCODE(first.value):
+            where = f" in slot {other.slot}" if other.slot else ""
+            return Violation(
+                "agreement",
+                f"p{first.process} decided {first.value!r} at {first.time:g}, "
+                f"p{other.process} decided {other.value!r} at {other.time:g}{where}",
+            )
+    return None
+
+
+def validity(observation: Observation) -> Violation | None:
+    """Check that each decided value was proposed by some process. Runs with Byzantine processes are exempt."""
+    # A log decides batches of client requests, not inputs. The linearizability check covers those.
+    if observation.byzantine or observation.protocol.clients:
+        return None
+    proposed = {ENCODE(value) for value in observation.inputs}
+    for decided in observation.decisions:
+        if ENCODE(decided.value) not in proposed:
+            return Violation("validity", f"p{decided.process} decided {decided.value!r}, which nobody proposed")
+    return None
+
+
+def integrity(observation: Observation) -> Violation | None:
+    """Check that only the run's processes decide, and that each decides once, or once per slot in slot order."""
+    seen: dict[int, int] = {}
+    for decided in observation.decisions:
+        if not 0 <= decided.process < observation.n:
+            return Violation("integrity", f"p{decided.process} decided, but there are p0 to p{observation.n - 1}")
+        if decided.slot <= seen.get(decided.process, -1):
+            return Violation("integrity", f"p{decided.process} decided twice, the second time {decided.value!r}")
+        seen[decided.process] = decided.slot
+    return None
+
+
+CONSENSUS: tuple[Check, ...] = (agreement, validity, integrity)
