@@ -13,13 +13,13 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, ClassVar
 
-from rayrdma.model.operations import Operation
+from rayrdma.model.operations import COMPARE_AND_SWAP, READ, WRITE, WRITE_RANGE, Operation
 from rayrdma.model.process import Process
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Record, Value
 from rayrdma.model.signatures import Signatures
 from rayrdma.model.tasks import Completion
-from rayrdma.model.waits import Change, Quorum, Sleep, Watch
+from rayrdma.model.waits import Change, Sleep, Watch
 
 from .misfit import can_misfit, raise_if_misfit
 
@@ -121,22 +121,61 @@ class Facade(Process):
         yield to, message
 
     def writes(self, memory: int, region: str, register: int, value: Any) -> tuple[Any, ...]:
-        """Return a 1-tuple with the value to write in place of ``value``, or an empty tuple to drop the write."""
+        """Return a 1-tuple with the value to store in place of ``value``, or an empty tuple to drop it.
+
+        It is called for each value that the execution stores: by a write, in a range, or as the new value of a swap.
+        A write whose values are all dropped gets no response. A swap whose value is dropped only reads the register.
+        """
         return (value,)
 
     def hears(self, sender: int) -> bool:
         """Return whether messages from ``sender`` are delivered to the execution."""
         return True
 
-    def write(self, memory: int, region: str, register: int, value: Any) -> Completion[Any]:
-        instead = self.writes(memory, region, register, value)
-        return super().write(memory, region, register, instead[0]) if instead else Completion(self)
-
-    def write_each(self, region: str, register: int, value: Any, need: int) -> Completion[Any]:
-        writes: Any = [self.write(memory, region, register, value) for memory in self.memories]
-        return Quorum(self, need, writes)
-
     def _post(self, operation: Operation) -> Operation:
+        """Pass the values that an operation stores through `writes`, and issue what remains of the operation."""
+        if operation.kind is WRITE_RANGE:
+            return self._post_range(operation)
+        if operation.kind is WRITE:
+            instead = self.writes(operation.memory, operation.region, operation.register, operation.argument)
+            if not instead:
+                return operation  # it is never issued, so it never completes
+            operation.argument = instead[0]
+        elif operation.kind is COMPARE_AND_SWAP:
+            expected, new = operation.argument
+            if instead := self.writes(operation.memory, operation.region, operation.register, new):
+                operation.argument = expected, self._as_read(operation.region, new, instead[0])
+            else:
+                # Protocols that swap often wait for every memory, so without a response the attack would end here.
+                operation.kind, operation.argument = READ, None
+        return self._forward(operation)
+
+    def _post_range(self, operation: Operation) -> Operation:
+        """Issue one range write for each run of values that `writes` keeps, and return the last of them.
+
+        A memory serves a process's operations in order, so the last response stands for the whole range.
+        """
+        memory, region = operation.memory, operation.region
+        runs: dict[int, list[Any]] = {}  # the values to write, by their first register
+        first = operation.register
+        for register, value in enumerate(operation.argument, operation.register):
+            if instead := self.writes(memory, region, register, value):
+                runs.setdefault(first, []).append(self._as_read(region, value, instead[0]))
+            else:
+                first = register + 1
+        last = operation  # if every value is dropped, this is never issued, like a dropped write
+        for first, values in runs.items():
+            last = self._forward(Operation(self, WRITE_RANGE, memory, region, first, tuple(values), operation.task))
+        return last
+
+    def _as_read(self, region: str, honest: Any, instead: Any) -> Any:
+        """Return what a reader decodes from a replaced value: None if it does not have the region's type.
+
+        The simulator does this itself for a plain write, but stores the values of swaps and ranges as they are.
+        """
+        return honest if instead is honest else self.regions[region].value_of(self.regions[region].encode(instead))
+
+    def _forward(self, operation: Operation) -> Operation:
         operation.process = self.real
         return self.real._post(operation)
 
@@ -145,13 +184,20 @@ class Facade(Process):
             self.real._send(receiver, instead, depth)
 
     def decide(self, value: Value, slot: int = 0, depth: int | None = None) -> None:
-        self.decided, self.decision = True, value
+        self.decided, self.decision, self.slot = True, value, slot
+        self.decision_depth = self.current.depth if depth is None else depth
 
     def leader(self) -> int:
         return self.real.leader()
 
     def elected(self) -> Completion[None]:
         return self.real.elected()
+
+    def deposed(self, leader: int) -> Completion[None]:
+        return self.real.deposed(leader)
+
+    def release(self, memory: int) -> None:
+        """Do nothing: a Byzantine process cannot stop a memory."""
 
     def memory_answers(self, memory: int) -> bool:
         return self.real.memory_answers(memory)

@@ -9,6 +9,7 @@ from rayrdma.protocols import PROTOCOLS
 
 from .cheap_quorum import CHEAP_QUORUM_ATTACKS
 from .disks import OverwritesBlocks
+from .earlier import EARLIER_BEHAVIOURS
 from .generic import GENERIC, UNSEARCHED_BEHAVIOURS
 from .preferential import INPUT_ATTACKS
 from .robust_backup import BOOK_ATTACKS
@@ -58,6 +59,8 @@ def find_behaviour(name: str) -> type[Behaviour]:
     Raises:
         UsageError: the name is unknown. The message lists the valid names.
     """
+    if name in EARLIER_BEHAVIOURS:  # only a replay asks for these, so the error does not list them
+        return EARLIER_BEHAVIOURS[name]
     if name not in BEHAVIOURS:
         raise UsageError(f"there is no behaviour {name!r}; choose one of {', '.join(BEHAVIOURS)}")
     return BEHAVIOURS[name]
