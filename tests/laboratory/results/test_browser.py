@@ -11,8 +11,9 @@ from rayrdma.laboratory.results.diagram import page
 from rayrdma.laboratory.simulator.explore.play import read_play
 from tests.fuzz import Run, run
 from tests.laboratory.results.browser import browsing, evaluate
-from tests.laboratory.results.test_diagram import HOSTILE, hostile, live_log, take_over
+from tests.laboratory.results.test_diagram import HOSTILE, as_live, hostile, live_log, take_over
 from tests.laboratory.results.test_quorums import disagreeing
+from tests.laboratory.results.test_violation import crowded
 
 pytestmark = pytest.mark.browser
 
@@ -38,7 +39,7 @@ OVERLAPPING = """
 
 
 def drawn(of: Run | str) -> str:
-    return of if isinstance(of, str) else page(of.observation, "decided", "as it should")
+    return of if isinstance(of, str) else page(of.observation)
 
 
 PAGES = {
@@ -48,6 +49,7 @@ PAGES = {
     "pbft": lambda: run_protocol("pbft"),
     "jitter": lambda: run_protocol("protected-memory-paxos", 3),
     "a live run": lambda: page(live_log(take_over()), "decided", "as it should"),
+    "a live trace": lambda: page(as_live(take_over().observation), "violated", "at once", violation_at=0),
     "hostile values": lambda: page(hostile(), "violated", HOSTILE, [HOSTILE]),
 }
 
@@ -91,6 +93,29 @@ def test_pointing_at_something_shows_its_values(tmp_path: Path) -> None:
     assert (at_first, shown, at_last) == ("none", "block", "none")
     assert text.startswith("p0 → m0: write slots[0]\nvalue: Slot(1, 1, 'v0')\nissued at 0 as its operation 1;")
     assert text.endswith("response: nak")
+
+
+def test_the_page_opens_at_the_violation_unless_a_fragment_names_a_step(tmp_path: Path) -> None:
+    file = tmp_path / "diagram.html"
+    file.write_text(page(crowded(), "violated", "too late", violation_at=1501))
+    is_seen = """(() => {
+      const { left, top, width, height } = document.getElementById("violation").getBoundingClientRect();
+      return document.elementFromPoint(left + width / 2, top + height / 2)?.closest("svg.run") != null;
+    })()"""
+    text = "document.getElementById('{}').textContent".format
+    with browsing(tmp_path) as tab:
+        for size in (1400, 1000), (360, 600):
+            tab.open(file, *size)
+            assert tab.value(is_seen)
+            assert tab.value(text("present")) == "The violation first shows here: p10 notes round: 750"
+        tab.call("Page.navigate", url="about:blank")
+        tab.until("Page.loadEventFired")
+        tab.call("Page.navigate", url=f"{file.as_uri()}#step=3")
+        tab.until("Page.loadEventFired")
+        assert tab.value(text("count")).startswith("step 3 of")
+        assert not tab.value(is_seen)
+        tab.click("#to-violation")
+        assert tab.value(is_seen)
 
 
 def test_a_script_in_a_value_does_not_run(tmp_path: Path) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from pathlib import Path
 from xml.etree import ElementTree
 
@@ -39,8 +40,8 @@ def take_over() -> Run:
 
 def laid_out(of: Run | Observation) -> Layout:
     observation = of.observation if isinstance(of, Run) else of
-    live = observation.trace is None
-    trace = Trace(observation.log if observation.trace is None else observation.trace, live)
+    has_effects = observation.trace is not None
+    trace = Trace(observation.trace if has_effects else observation.log, observation.live, has_effects)
     return lay_out(observation, trace, trace.decision_quorums())
 
 
@@ -51,7 +52,14 @@ def live_log(of: Run) -> Observation:
 
 
 def live_log_of(seen: Sequence[Event]) -> Observation:
-    return Observation(ProtectedMemoryPaxos, 3, 3, ProtectedMemoryPaxos.regions(3), ("v0", "v1", "v2"), [], log=seen)
+    regions = ProtectedMemoryPaxos.regions(3)
+    return Observation(ProtectedMemoryPaxos, 3, 3, regions, ("v0", "v1", "v2"), [], log=seen, live=True)
+
+
+def as_live(observation: Observation) -> Observation:
+    """A simulated run as a traced live run has it: every event has its own time, in seconds."""
+    trace = [msgspec.structs.replace(event, time=at * 2e-5) for at, event in enumerate(observation.trace or ())]
+    return replace(observation, trace=trace, live=True)
 
 
 def marks_of(layout: Layout, kind: str) -> list[Mark]:
@@ -279,6 +287,21 @@ def test_of_a_live_run_no_effects_are_made_up() -> None:
     assert "p1 decided &#x27;v1&#x27; after m0 and m1 had answered its write of slots[1]." in page(seen)
 
 
+def test_a_live_trace_is_drawn_in_seconds_with_its_effects() -> None:
+    simulated = take_over().observation
+    live = as_live(simulated)
+    layout = laid_out(live)
+    assert layout.unit.startswith("µs")
+    assert [band.writers for band in layout.bands] == [band.writers for band in laid_out(simulated).bands]
+    assert not marks_of(layout, "unseen")
+    assert len(marks_of(layout, "crash")) == 1
+    assert {mark.x for mark in marks_of(layout, "write")} == {layout.x[mark.at] for mark in marks_of(layout, "write")}
+    text = page(live)
+    assert "in an order in which they could have happened" in text
+    assert "time unknown" not in text
+    assert "p1 decided &#x27;v1&#x27; after m0 and m1 had answered its write of slots[1]." in text
+
+
 def test_clocks_that_differ_are_set_right() -> None:
     slow = [
         msgspec.structs.replace(event, time=event.time - 40) if getattr(event, "process", 0) == 1 else event
@@ -287,7 +310,7 @@ def test_clocks_that_differ_are_set_right() -> None:
     log, corrected = align_clocks(sorted(slow, key=lambda event: event.time))
     assert list(corrected) == [1]
     assert 0 < corrected[1] <= 40.1
-    for message in messages_of(log):
+    for message in messages_of(sorted(log, key=lambda event: event.time)):
         assert message.sent is not None
         assert message.delivered is None or message.sent < message.delivered
     text = page(live_log_of(slow))
@@ -326,6 +349,6 @@ def test_a_live_run_is_drawn_with_causes_before_effects(on_ray: str, tmp_path: P
     result = Experiment("protected-memory-paxos", run=config).run()
     assert result.diagram is not None
     text = Path(result.diagram).read_text(encoding="utf-8")
-    assert "shows what the processes observed" in text
+    assert "A live run: " in text
     assert "had answered its write of slots[0]" in text
     assert "clocks disagree" not in text

@@ -13,6 +13,8 @@ from rayrdma.laboratory.results.diagram.formatting import format_parties, format
 from rayrdma.laboratory.results.diagram.permissions import has_dynamic_permission
 from rayrdma.laboratory.results.diagram.styles import DIAGRAM_CSS, SCRIPT
 from rayrdma.laboratory.simulator.engine import Choices
+from rayrdma.model.errors import UsageError
+from rayrdma.model.trace import Event
 
 from .. import html
 from ..html import escape_text
@@ -42,8 +44,7 @@ def page(
     """Return a self-contained HTML page with the space-time diagram of one round.
 
     Args:
-        observation: the round to draw. Its trace is drawn; a run on Ray has no trace, so the events that its processes
-            logged are drawn instead.
+        observation: the round to draw. If it has no trace, the events that its processes logged are drawn instead.
         verdict: the outcome of the run, such as ``decided`` or ``violated``. If empty, no outcome is shown.
         reason: a one-line explanation of the verdict.
         faults: a description of each injected fault.
@@ -51,37 +52,45 @@ def page(
         made_by: the scenario and scheduling choices of the round. They let the simulator rerun it to show process state
             that the trace does not record.
         violation_at: the position of the event with which a violation first shows, in the trace or, if there is none,
-            in the log. The page opens at that event.
+            in the log. The page marks that event and opens at it, unless its URL has a fragment, such as ``#step=3``.
+    Raises:
+        UsageError: there is no event at ``violation_at``.
     """
-    corrected: dict[int, float] = {}
-    live = observation.trace is None
-    if observation.trace is not None:
-        events = observation.trace
-    else:
-        events, corrected = align_clocks(observation.log)
-    idle_reads, all_events = 0, events
-    if observation.protocol.clients:
-        events, idle_reads = without_idle_reads(events)
-    trace = Trace(events, live)
+    all_events, corrected, violating = _ordered_events(observation, violation_at)
+    events, idle_reads = without_idle_reads(all_events, violating) if observation.protocol.clients else (all_events, 0)
+    trace = Trace(events, observation.live, has_effects=observation.trace is not None)
     deciding = trace.decision_quorums()
-    differing = disagreement(deciding)
+    # Problems other than consensus may allow different decisions, so point them out only if the run may be wrong.
+    differing = disagreement(deciding) if verdict in ("", VIOLATED) else None
     roots = tuple(original_decision(each, deciding) for each in differing) if differing else ()
     both = [party for party in roots[0].parties if party in roots[1].parties] if roots else []
-    layout = lay_out(observation, trace, deciding, max((each.position for each in roots), default=None))
+    violation = next((position for position, event in enumerate(events) if event is violating), None)
+    layout = lay_out(observation, trace, deciding, max((each.position for each in roots), default=None), violation)
     title = f"{observation.protocol.name}{f': {verdict}' if verdict else ''}"
     walk = walk_of(observation, all_events, events, layout, rounds, made_by)
     parts = [
         _head(observation, verdict, reason, faults, rounds),
-        _quorums(deciding, roots, both),
-        *(
-            f"<p>{escape_text(text)}</p>"
-            for text in _caveats(observation, layout, idle_reads, corrected if live else None)
-        ),
+        _quorums(deciding, roots, both) if deciding or observation.protocol.decides else "",
+        *(f"<p>{escape_text(text)}</p>" for text in _caveats(observation, layout, idle_reads, corrected)),
         markup.wrap_diagram(f'<div class="spacetime">{draw_names(layout, both)}{draw_run(layout)}</div>', walk),
-        _legend(live),
+        _legend(trace.has_effects, violation is not None),
         f'<div id="tip"></div>\n<script>{SCRIPT}{markup.SCRIPT}</script>',
     ]
     return html.page(title, parts, DIAGRAM_CSS + markup.WALK_CSS)
+
+
+def _ordered_events(
+    observation: Observation, violation_at: int | None
+) -> tuple[Sequence[Event], Mapping[int, float], Event | None]:
+    """Return the events in causal order, the corrections of the clocks, and the event at ``violation_at``."""
+    events = observation.log if observation.trace is None else observation.trace
+    if violation_at is not None and not 0 <= violation_at < len(events):
+        raise UsageError(f"the run has {len(events)} events, and none at {violation_at}; pass a position or None")
+    if observation.trace is not None:
+        return events, {}, None if violation_at is None else events[violation_at]
+    events, corrected = align_clocks(events)
+    violating = None if violation_at is None else events[violation_at]  # before sorting changes the positions
+    return sorted(events, key=lambda event: event.time), corrected, violating
 
 
 def _head(observation: Observation, verdict: str, reason: str, faults: Sequence[str], rounds: int) -> str:
@@ -126,20 +135,21 @@ def _describe_quorum_intersection(roots: Sequence[DecisionQuorum], both: Sequenc
 
 
 def _caveats(
-    observation: Observation, layout: Layout, idle_reads: int, corrected: Mapping[int, float] | None
+    observation: Observation, layout: Layout, idle_reads: int, corrected: Mapping[int, float]
 ) -> Iterator[str]:
     if idle_reads:
         yield f"Not drawn: {idle_reads:,} reads in which a process found nothing new. Followers poll continuously."
     drawn = layout.last - layout.first
     if drawn < layout.total:
+        focus = "the decisions or the end of the run" if layout.violation is None else "the violation"
         yield (
             f"The trace has {layout.total:,} events; the diagram shows {drawn:,} of them, {layout.first + 1:,} to "
-            f"{layout.last:,}, leading up to the decisions or the end of the run. trace.jsonl has all events."
+            f"{layout.last:,}, leading up to {focus}. trace.jsonl has all events."
         )
     hidden = observation.n + observation.memories - len(layout.lanes)
     if hidden > 0:
         yield f"{hidden} processes and memories have no lane, because they have no events in this part of the trace."
-    if corrected is not None:
+    if observation.trace is None:
         yield (
             "A live run: the diagram shows what the processes observed. They cannot see when an operation takes "
             "effect, so it is drawn halfway between request and response, and permission holders are not shown. A "
@@ -151,11 +161,17 @@ def _caveats(
                 "The processes' clocks disagree. The diagram moves some of them forward, just enough that no "
                 f"message arrives before it was sent: {ahead}."
             )
-    elif observation.memories and not any(map(has_dynamic_permission, observation.regions)):
+        return
+    if observation.live:
+        yield (
+            "A live run: the events are in an order in which they could have happened, and their times are "
+            "approximate. Gaps in time are drawn on a logarithmic scale."
+        )
+    if observation.memories and not any(map(has_dynamic_permission, observation.regions)):
         yield "No region of this protocol can change its permission, so memories have no bands."
 
 
-def _legend(live: bool) -> str:
+def _legend(has_effects: bool, has_violation: bool) -> str:
     """Return the legend, which explains the diagram's symbols."""
 
     def mark(kind: str, y: float = 12) -> str:
@@ -184,11 +200,13 @@ def _legend(live: bool) -> str:
             "quorum of a decision: the responses of its last wait",
         ),
     ]
-    if live:
+    if not has_effects:
         signs = [(mark("unseen"), "operation at its memory, time unknown"), *signs[:4], *signs[8:]]
     else:
         band = '<g class="band c0"><rect x="3" y="5" width="40" height="14"/></g>'
         signs.insert(4, (band, "who may write a region of a memory"))
+    if has_violation:
+        signs.insert(0, (mark("violation"), "the violation first shows"))
     listed = "".join(
         f'<span class="c0"><svg viewBox="0 0 46 24" aria-hidden="true">{inside}</svg>{text}</span>'
         for inside, text in signs

@@ -36,6 +36,7 @@ def draw_run(layout: Layout) -> str:
         *map(_stroke, layout.strokes),
         *(_with_tooltip(_colour(mark.process), mark.tip, _draw_with_position(mark)) for mark in layout.marks),
         *map(_label, layout.labels),
+        "" if layout.violation is None else _violation(layout.violation, layout.height),
     ]
     return _svg("run", layout.width, layout.height, "Space-time diagram of the run", parts)
 
@@ -91,6 +92,12 @@ def _axis(layout: Layout) -> Iterator[str]:
 def _shade(shade: Shade) -> str:
     width = max(4.0, shade.right - shade.left)
     return element("rect", "paused", x=shade.left, y=shade.y - 14, width=width, height=28, data_at=shade.at)
+
+
+def _violation(mark: Mark, height: float) -> str:
+    """Draw a ring around the violating event, and a line at its time across all lanes."""
+    line = element("line", "violation-time", x1=mark.x, x2=mark.x, y1=36, y2=height - 4)
+    return line + element("g", "", draw_mark(mark), id="violation")
 
 
 def _lane(lane: Lane, width: float) -> str:
@@ -171,6 +178,8 @@ def draw_mark(mark: Mark) -> str:
             return diamond("nochange", 5, y)
         case "write" | "read" | "unseen" | "self":
             return circle(mark.kind, 4)
+        case "violation":
+            return circle("violation", 10)
         case "crash":
             return cross("crash", 8)
         case "decision":

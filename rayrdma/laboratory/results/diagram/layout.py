@@ -25,7 +25,7 @@ from rayrdma.laboratory.results.diagram.permissions import (
     permission_changes,
     writer_labels,
 )
-from rayrdma.model.operations import CHANGE_PERMISSION, COMPARE_AND_SWAP, WRITE
+from rayrdma.model.operations import CHANGE_PERMISSION, READ_KINDS
 from rayrdma.model.outcomes import NAK
 from rayrdma.model.trace import Crashed, Decided, Event, LeaderChanged, Noted, Paused, Refused, Restarted, Resumed
 
@@ -71,23 +71,31 @@ Legs = tuple[list[Arrow], list[Mark]]
 
 
 def lay_out(
-    observation: Observation, trace: Trace, deciding: Sequence[DecisionQuorum], focus: int | None = None
+    observation: Observation,
+    trace: Trace,
+    deciding: Sequence[DecisionQuorum],
+    focus: int | None = None,
+    violation: int | None = None,
 ) -> Layout:
     """Return the layout of a run.
 
-    A long run is cropped to end shortly after the trace position ``focus`` or, by default, after its last decision.
+    The event at the trace position ``violation`` is marked. A long run is cropped to end shortly after that event,
+    or else after the position ``focus``, or else after its last decision.
     """
-    timeline = build_timeline(trace.events, trace.live, focus)
+    timeline = build_timeline(trace.events, trace.live, focus if violation is None else violation)
     first = timeline.drawn[0][0] if timeline.drawn else 0
     last = first + len(timeline.drawn)
     layout = Layout(timeline.width, 0, timeline.unit, first, last, len(trace.events), timeline.ticks, timeline.x)
-    layout.lanes, layout.height = _lanes(observation, timeline)
-    changed = [] if trace.live else permission_changes(observation, trace.events[:last])
-    if not trace.live:
+    layout.lanes, layout.height = _lanes(observation, timeline, trace.has_effects)
+    changed = permission_changes(observation, trace.events[:last]) if trace.has_effects else []
+    if trace.has_effects:
         layout.bands = _bands(observation, changed, timeline, layout.lanes)
     layout.strokes = _Strokes(trace, timeline, layout.lanes, changed).all(deciding)
     layout.marks = _marks(timeline, layout.lanes)
     layout.shades = _shades(timeline, layout.lanes)
+    if violation is not None:
+        y = next(lane.y for lane in layout.lanes if lane.party == party_of(trace.events[violation]))
+        layout.violation = Mark("violation", timeline.x[violation], y, -1, at=violation)
     for lane in layout.lanes:
         if lane.what == "process":
             layout.labels += labels_of(lane, timeline, observation.n)
@@ -96,7 +104,7 @@ def lay_out(
     return layout
 
 
-def _lanes(observation: Observation, timeline: Timeline) -> tuple[list[Lane], float]:
+def _lanes(observation: Observation, timeline: Timeline, has_effects: bool) -> tuple[list[Lane], float]:
     """Return the lanes and the diagram's total height. The lane of a party with no events is collapsed."""
     active = {party for _, event in timeline.drawn for party in parties_of(event)}
     did = {party_of(event) for _, event in timeline.drawn}
@@ -108,11 +116,7 @@ def _lanes(observation: Observation, timeline: Timeline) -> tuple[list[Lane], fl
         if isinstance(event, Crashed)
     }
     right, y = timeline.width - RIGHT_MARGIN_PX / 2, float(TOP_MARGIN_PX)
-    regions = (
-        []
-        if timeline.live
-        else [shorten(region.name, 15) for region in observation.regions if has_dynamic_permission(region)]
-    )
+    regions = [shorten(region.name, 15) for region in observation.regions if has_dynamic_permission(region)]
     names = observation.graph.names if observation.graph is not None else ()
     lanes = []
     for party in (
@@ -122,9 +126,9 @@ def _lanes(observation: Observation, timeline: Timeline) -> tuple[list[Lane], fl
         if party not in active:
             continue
         number, process = int(party[1:]), party[0] == "p"
-        remarks = tuple(regions) if party in did or timeline.live else ()
+        remarks = tuple(regions) if party in did and has_effects else ()
         if process:
-            silent = timeline.live and party not in did
+            silent = not has_effects and party not in did
             client = number >= observation.n - observation.protocol.clients
             remarks = (shorten(names[number], 15),) if number < len(names) else ()
             remarks += ("client",) * client + (BYZANTINE,) * (number in observation.byzantine)
@@ -134,7 +138,7 @@ def _lanes(observation: Observation, timeline: Timeline) -> tuple[list[Lane], fl
             if process
             else (MEMORY_LANE_PX + len(remarks) * BAND_HEIGHT_PX, MEMORY_LINE_OFFSET_PX)
         )
-        if not (party in did or remarks or timeline.live):
+        if has_effects and not (party in did or remarks):
             height, line = COLLAPSED_LANE_PX, COLLAPSED_LANE_PX // 2
         end, what = crashes.get(party, right), "process" if process else "memory"
         lanes.append(Lane(party, what, number, y + line, LEFT_MARGIN_PX / 2, end, party in crashes, remarks))
@@ -200,12 +204,12 @@ class _Strokes:
     def _operation_arrows(self, exchange: Exchange) -> Legs:
         """Return an operation's request and response arrows, and the mark where it takes effect.
 
-        A run on Ray does not record when an operation takes effect, so the mark is placed halfway.
+        If a run on Ray has not recorded when the operation took effect, the mark is placed halfway.
         """
         start, effect, end = map(self._x, (exchange.issued, exchange.effect, exchange.responded))
         if start is effect is end is None:
             return [], []
-        if self._trace.live and start is not None and end is not None:
+        if self._trace.live and exchange.effect is None and start is not None and end is not None:
             effect = (start + end) / 2
         process, memory = self._y[f"p{exchange.process}"], self._y[f"m{exchange.memory}"]
         at = exchange.responded if exchange.effect is None else exchange.effect
@@ -224,7 +228,7 @@ class _Strokes:
         if exchange.operation is CHANGE_PERMISSION:
             change = self._changed[exchange.effect]
             return "permission" if change.before != change.after else "no-change"
-        return "write" if exchange.operation in (WRITE, COMPARE_AND_SWAP) else "read"
+        return "read" if exchange.operation in READ_KINDS else "write"
 
     def _message_arrows(self, message: Message) -> Legs:
         start, end = self._x(message.sent), self._x(message.delivered)

@@ -104,11 +104,13 @@ class Trace:
     """A trace, with its events grouped into operations, messages and decisions.
 
     Args:
-        live: True for a run on Ray, whose trace has clock times and no `TookEffect` events.
+        live: True for a run on Ray, whose times are in seconds.
+        has_effects: False if the events are only those that the processes logged, without any `TookEffect`.
     """
 
     events: Sequence[Event]
     live: bool
+    has_effects: bool = True
 
     @cached_property
     def exchanges(self) -> list[Exchange]:

@@ -79,7 +79,7 @@ class Mark:
     Attributes:
         kind: for an operation, ``read``, ``write``, ``permission``, ``no-change``, ``nak``, or ``unseen`` if its effect
             was not observed. For a message from a process to itself, ``self``. Otherwise ``crash``, ``decision``,
-            ``leader``, ``note`` or ``refusal``.
+            ``leader``, ``note``, ``refusal`` or ``violation``.
         process: the process whose colour the mark has, or -1 for the neutral colour.
     """
 
@@ -155,6 +155,7 @@ class Layout:
         first, last: the half-open range of trace positions that is drawn.
         total: the number of events in the trace.
         x: maps the trace position of each drawn event to its x coordinate.
+        violation: the mark around the event with which a violation first shows, or None.
     """
 
     width: float
@@ -171,3 +172,4 @@ class Layout:
     marks: list[Mark] = field(default_factory=list)
     labels: list[Label] = field(default_factory=list)
     shades: list[Shade] = field(default_factory=list)
+    violation: Mark | None = None

@@ -15,10 +15,11 @@ from rayrdma.replication.consensus.entries import NOTES
 from .quorums import DecisionQuorum
 
 
-def without_idle_reads(events: Sequence[Event]) -> tuple[list[Event], int]:
+def without_idle_reads(events: Sequence[Event], keep: Event | None = None) -> tuple[list[Event], int]:
     """Return the trace without reads that found nothing new, and the number of reads removed.
 
-    Followers of a log poll continuously, and their reads would crowd out everything else.
+    Followers of a log poll continuously, and their reads would crowd out everything else. The event ``keep`` always
+    stays, with the other events of its operation.
     """
     seen: dict[Any, Any] = {}
     idle: set[tuple[int, int]] = set()
@@ -30,12 +31,14 @@ def without_idle_reads(events: Sequence[Event]) -> tuple[list[Event], int]:
             if nothing or read.response == seen.get(place):
                 idle.add((read.process, read.number))
             seen[place] = read.response
+    if isinstance(keep, Issued | TookEffect | Responded):
+        idle.discard((keep.process, keep.number))
     kept = [
         event
         for event in events
         if not (isinstance(event, Issued | TookEffect | Responded) and (event.process, event.number) in idle)
         # Also drop the trace annotations that only repeat what the messages and decisions show.
-        and not (isinstance(event, Noted) and event.what in (REQUEST_NOTE, RESULT_NOTE, EXECUTED))
+        and not (isinstance(event, Noted) and event.what in (REQUEST_NOTE, RESULT_NOTE, EXECUTED) and event is not keep)
     ]
     return kept, len(idle)
 

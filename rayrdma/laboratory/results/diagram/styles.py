@@ -52,6 +52,8 @@ line.refused, .answer.refused { stroke: var(--nak); }
 .nakcross { stroke: var(--nak); stroke-width: 1.8; }
 .spacetime .naktext, .key .naktext { fill: var(--nak); font-weight: 650; paint-order: stroke; stroke: var(--paper);
   stroke-width: 3px; }
+.violation { fill: none; stroke: var(--nak); stroke-width: 3; pointer-events: none; }
+.violation-time { stroke: var(--nak); stroke-width: 8; stroke-opacity: 0.18; pointer-events: none; }
 .crash { stroke: var(--ink); stroke-width: 3; fill: none; }
 .decision { fill: var(--paper); stroke: var(--c); stroke-width: 2.5; } .bull { fill: var(--c); }
 .leader { fill: var(--c); stroke: var(--c); stroke-width: 1.4; }

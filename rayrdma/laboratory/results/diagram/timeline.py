@@ -26,7 +26,7 @@ from rayrdma.model.trace import Crashed, Decided, Delivered, Event, Issued, Note
 from .shapes import LEFT_MARGIN_PX, RIGHT_MARGIN_PX, Tick
 
 MAX_DRAWN_EVENTS = 1000
-"""The maximum number of events drawn. A longer trace is cropped to the events around its decisions."""
+"""The maximum number of events drawn. A longer trace is cropped to end near its violation or its decisions."""
 EVENTS_AFTER_DECISION = 40
 """The number of events that a cropped diagram shows after the last decision, if the trace has that many."""
 PREFERRED_WIDTH_PX, MIN_DELAY_WIDTH_PX, MAX_DELAY_WIDTH_PX = 990, 44, 110
@@ -156,7 +156,7 @@ def _gap(time: float, live: bool) -> float:
 
 
 def align_clocks(log: Sequence[Any]) -> tuple[list[Event], dict[int, float]]:
-    """Return the log sorted by corrected time, and the seconds by which each corrected clock was moved forward.
+    """Return the log with corrected times, and the seconds by which each corrected clock was moved forward.
 
     Each clock is moved by the smallest amount at which no message arrives before it was sent. Clocks that need no
     correction are left unchanged.
@@ -174,7 +174,7 @@ def align_clocks(log: Sequence[Any]) -> tuple[list[Event], dict[int, float]]:
         else event
         for event in log
     ]
-    return sorted(events, key=lambda event: event.time), corrected
+    return events, corrected
 
 
 def _min_latencies(log: Sequence[Event]) -> dict[tuple[int, int], float]:

@@ -45,7 +45,7 @@ Row = tuple[str, int, str]
 class StateTable:
     """The displayed state of every process and memory, updated one event at a time.
 
-    A run on Ray does not record the contents of its memories, so they have no register or permission rows.
+    A run without a trace does not record the contents of its memories, so they have no register or permission rows.
     """
 
     def __init__(self, observation: Observation) -> None:

@@ -104,6 +104,7 @@ class Walk(msgspec.Struct):
         headers, lines: the header lines and event lines of the run as a play.
         offers: the alternative next events, in the order in which they are due.
         why: the sentence shown at steps that no play leads to, explaining why they offer no alternatives.
+        violation: the step in which a violation first shows, and the sentence that describes its event; or None.
     """
 
     parties: list[str]
@@ -114,6 +115,7 @@ class Walk(msgspec.Struct):
     lines: Sequence[str] = ()
     offers: Sequence[Offer] = ()
     sections: Sequence[str] = SECTIONS
+    violation: tuple[int, str] | None = None
 
 
 def walk_of(
@@ -132,7 +134,7 @@ def walk_of(
         made_by: the scenario and scheduling choices with which to rerun the round, or None if they are unknown.
     """
     steps = _Steps(observation, all_events, drawn, layout)
-    if observation.trace is None:
+    if observation.live:
         why = "this run was on Ray, which does not record the events in flight"
     elif made_by is None:
         why = "the scenario and schedule of this run are unknown"
@@ -170,6 +172,7 @@ class _Steps:
         self._positions = [position for position, event in enumerate(all_events) if id(event) in kept]
         self._first = self._positions[layout.first] if layout.first else 0
         self.last = self._positions[layout.last] if layout.last < len(drawn) else len(all_events)
+        self._violation_at = None if layout.violation is None else self._positions[layout.violation.at]
         self._state_table = StateTable(observation)
         self._rows: dict[Row, int] = {}
         self.walk = Walk(list(self._y), [], [])
@@ -245,6 +248,9 @@ class _Steps:
     def _apply_events(self, first: int, last: int) -> list[str]:
         """Apply the events from ``first`` up to ``last``. Return their descriptions, or [] if none is drawn."""
         sentences = [self._state_table.apply_event(event) for event in self._all_events[first:last]]
+        if self._violation_at is not None and first <= self._violation_at < last:
+            # The violating event is always drawn, so these events become the next step.
+            self.walk.violation = len(self.walk.steps), sentences[self._violation_at - first]
         return sentences if bisect_left(self._positions, first) < bisect_left(self._positions, last) else []
 
     def _add(self, first: int, last: int, sentences: list[str]) -> None:

@@ -3,6 +3,7 @@
   const $ = (id) => document.getElementById(id);
   const walk = JSON.parse($("walk-data").textContent);
   const last = walk.steps.length - 1;
+  const [violationStep, violationText] = walk.violation ?? [];
   const frame = document.querySelector(".spacetime");
   const drawing = frame.querySelector("svg.run");
   const parts = [...drawing.querySelectorAll("[data-at]")].map((part) => {
@@ -30,7 +31,9 @@
     const { told } = walk.steps[now];
     $("slider").value = now;
     $("count").textContent = `step ${now} of ${last}`;
-    $("present").textContent = now ? told[0] : "The start of the diagram.";
+    const present = now ? told[0] : "The start of the diagram.";
+    $("present").textContent = now === violationStep ? `The violation first shows here: ${violationText}` : present;
+    $("present").classList.toggle("violating", now === violationStep);
     $("doing").textContent = told.map((sentence) => `${sentence}.`).join(" ");
     for (const id of ["to-start", "back"]) allow(id, now > 0);
     for (const id of ["forward", "to-end"]) allow(id, now < last);
@@ -194,6 +197,23 @@
     go(step);
   }
 
+  // The violating event may come long after the start of its step, so scroll to its own mark.
+  function showViolation() {
+    go(violationStep);
+    const names = frame.querySelector("svg.names").clientWidth;
+    const { x } = $("violation").getBBox();
+    frame.scrollLeft = x - 0.6 * (frame.clientWidth - names);
+    // Scroll the window only if necessary, to keep the verdict in view. An iframe must not scroll the page around it.
+    const { top, bottom } = $("violation").getBoundingClientRect();
+    if (top < $("controls").offsetHeight || bottom > innerHeight - 30) scrollBy(0, top - innerHeight / 2);
+  }
+
+  // Go to the step that a fragment such as #step=3 names. The browser itself handles any other fragment.
+  function followFragment() {
+    const named = /^#step=(\d+)$/.exec(location.hash);
+    if (named) go(Number(named[1]));
+  }
+
   const moves = { Home: () => 0, ArrowLeft: () => now - 1, ArrowRight: () => now + 1, End: () => last };
   const buttons = { Home: "to-start", ArrowLeft: "back", ArrowRight: "forward", End: "to-end" };
   for (const [key, id] of Object.entries(buttons)) $(id).onclick = () => move(moves[key]());
@@ -209,6 +229,9 @@
     const after = (position) => walk.steps.findIndex(({ end }) => end > position);
     move(after(clicked.arrives) < 0 ? after(clicked.at) : after(clicked.arrives));
   };
+  $("to-violation").hidden = !walk.violation;
+  $("to-violation").onclick = showViolation;
+  window.onhashchange = followFragment;
   $("slider").max = last;
   $("slider").oninput = () => move($("slider").valueAsNumber);
   $("undo").onclick = () => choose((choices.get(now) ?? []).slice(0, -1));
@@ -220,4 +243,6 @@
   $("knowing").open = $("choosing").open = window.top === window.self;
   $("controls").hidden = $("panels").hidden = false;
   go(last, false);
+  if (location.hash) followFragment();
+  else if (walk.violation) showViolation();
 }
