@@ -11,6 +11,7 @@ The segments then remain empty, and show which memories are local.
 from __future__ import annotations
 
 import contextlib
+import struct
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import TypeAlias
@@ -27,6 +28,7 @@ from rayrdma.replication.consensus.entries import LOG, LogShape, MemorySet, snap
 from rayrdma.transports.blob_files import BlobFiles
 from rayrdma.transports.ownership import check_directory, read_private
 from rayrdma.transports.shm import BadSegment, Segment
+from rayrdma.transports.shm.layout import CRASH_WORD
 from rayrdma.transports.verbs.files import create_memory
 from rayrdma.version import FORMAT
 
@@ -228,6 +230,19 @@ class Segments:
                 value.unlink(missing_ok=True)
             BlobFiles(self._path).unpin_all(pin_owner(memory, ""))
         return selected
+
+    def crash(self, memory: int) -> None:
+        """Mark a local memory as crashed for good. Its file stays, so nothing recreates it."""
+        self.attach(memory).crash(0)
+
+    def crashed(self) -> list[int]:
+        """Return the local memories of the active set that have crashed."""
+        # The word holds the last instance that gets no response, and a log has only the instance 0.
+        return [
+            memory
+            for memory in self.local(self.active_set.memories)
+            if struct.unpack_from("<q", self.attach(memory).mapping, CRASH_WORD)[0] >= 0
+        ]
 
     def crash_all(self) -> None:
         """Mark every local memory as crashed, so that it stops responding to processes that have already mapped it."""

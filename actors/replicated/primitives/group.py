@@ -29,6 +29,7 @@ from rayrdma.actors.replicated.hosting.placement import choose_nodes
 from rayrdma.actors.replicated.node.transport import Transport, validated_transport
 from rayrdma.actors.replicated.persistence.storage_config import check_storage_path, resolve_storage
 from rayrdma.actors.replicated.primitives.collections import Agreements
+from rayrdma.actors.replicated.primitives.group_checks import check_not_awaited, check_permission, require_memory
 from rayrdma.actors.replicated.primitives.group_registers import (
     StoredGroup,
     log_backed_registers,
@@ -41,6 +42,7 @@ from rayrdma.actors.replicated.spec.limits import NO_LIMIT, shape_for
 from rayrdma.actors.replicated.spec.names import full_name
 from rayrdma.model.errors import UsageError
 from rayrdma.model.protocol import Protocol
+from rayrdma.model.quorums import majority
 from rayrdma.model.regions import Region, Value
 
 
@@ -65,8 +67,9 @@ class Group:
             a stored actor.
         transport: how the participants reach the memories, as for `rayrdma.replicated`.
     Raises:
-        UsageError: a region's name is already in use; the group exists with a different number of processes or
-            memories; the cluster has too few nodes; or ``store_registers`` is set without a storage path.
+        UsageError: a region's name is in use, or its permission names an unknown rank; the group exists with a
+            different number of processes or memories; the cluster has too few nodes; or ``store_registers`` is set
+            without a storage path.
     """
 
     def __init__(
@@ -88,6 +91,8 @@ class Group:
         if len(nodes) > 1:
             nodes = tuple(dict.fromkeys((*nodes, *first_nodes())))
         ranks = Ranks(processes, len(nodes))
+        for region in regions:
+            check_permission(region.permission, processes)
         storage = resolve_storage(full_name(space, name), storage_path)
         state, methods = Agreements(), {"agree": False, "forget": False}
         if store_registers:
@@ -131,6 +136,34 @@ class Group:
             )
         return Membership(self._info, self._ranks, rank)
 
+    def crash_memory(self, memory: int) -> None:
+        """Crash a memory for all participants. It is never repaired, and every later operation on it raises an error.
+
+        Args:
+            memory: the memory's number, from 0 to ``memories`` - 1. If it has already crashed, nothing changes.
+        Raises:
+            UsageError: there is no such memory; no majority of the memories would survive; or the group is stored,
+                spans several nodes or uses verbs.
+        """
+        check_not_awaited("crash_memory")
+        spec = self._info.spec
+        memory = require_memory(memory, spec.memories)
+        if spec.storage is not None:
+            raise UsageError('a restore would bring a crashed memory back; create the group with storage_path=""')
+        if spec.has_memory_actors:
+            raise UsageError('only shared memory can be crashed; create the group with machines=1, transport="auto"')
+        self._info.follow()  # raises if the group was stopped
+        directory = self._info.log_directory()
+        if spec.memories - len({memory, *directory.segments.crashed()}) < majority(spec.memories):
+            raise UsageError(
+                f"crashing memory {memory} would leave fewer than {majority(spec.memories)} of {spec.memories} "
+                f"memories, which the group's own log needs; create the group with memories={spec.memories + 2}"
+            )
+        directory.segments.crash(memory)
+        # Another participant may have crashed a memory since the check. Calls must then fail instead of waiting.
+        if spec.memories - len(directory.segments.crashed()) < majority(spec.memories):
+            directory.mark_majority_lost()
+
     def stop(self, *, keep_history: bool = False) -> None:
         """Stop the group for all participants, and delete everything that it has agreed on.
 
@@ -161,10 +194,10 @@ class Membership:
         claim_id = partial(log_directory.membership.claim_id, process=log_directory.membership.ids[rank])
         self._replica = LocalReplica(log_directory, spec, claim_id, self._notify_leader_change)
         self._joined = Joined(info.name, log_directory, spec, self._replica)
-        stored = "operate" in spec.reads
-        self.process = (
-            log_backed_registers(self._joined, rank) if stored else memory_backed_registers(self._replica, ranks)
-        )
+        if "operate" in spec.reads:  # the group has store_registers=True
+            self.process = log_backed_registers(self._joined, rank, ranks, self._replica.state)
+        else:
+            self.process = memory_backed_registers(self._replica, ranks, spec)
 
     def agree(self, name: str, value: Any) -> Any:
         """Propose a value, and return the one that the group agrees on. All participants get the same result.
@@ -214,12 +247,17 @@ class Membership:
                 same protocol.
             timeout: the maximum seconds to wait for a decision.
         Raises:
-            UsageError: the group spans several nodes.
+            UsageError: the group spans several nodes, or one of its memories has crashed.
             EnvironmentProblem: there is no decision within ``timeout``. The message says what the protocol is waiting
                 for.
         """
         if self._ranks.machines > 1:
             raise UsageError("run() does not support a group on several nodes. Create the group with machines=1.")
+        if crashed := self._folder.segments.crashed():  # a run has memories of its own, so it would revive this one
+            raise UsageError(
+                f"run() cannot use a group whose memory {crashed[0]} has crashed. Create a new group, or run an "
+                f"Experiment with faults=[Crash(memory={crashed[0]})]."
+            )
         # Imported here, so that programs that never run a protocol do not load the laboratory.
         from rayrdma.actors.laboratory.group_run import GroupRun
 

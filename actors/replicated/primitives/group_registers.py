@@ -6,15 +6,23 @@ group's replicated state instead, so that the registers are written to storage a
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from functools import partial
-from typing import Any
+from collections.abc import Callable, Sequence, Sized
+from typing import Any, NoReturn
 
 from rayrdma.actors.replicated.api.joined import Joined
 from rayrdma.actors.replicated.primitives.collections import Agreements
+from rayrdma.actors.replicated.primitives.group_checks import (
+    check_not_awaited,
+    check_permission,
+    check_value,
+    require_memory,
+    require_region,
+    require_registers,
+)
 from rayrdma.actors.replicated.primitives.ranks import Ranks
 from rayrdma.actors.replicated.replica.runner import LocalReplica
-from rayrdma.model.errors import NoSuchRegister
+from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
+from rayrdma.model.errors import NoSuchRegister, UsageError, require_integer
 from rayrdma.model.memory import Memory
 from rayrdma.model.operations import CHANGE_PERMISSION, COMPARE_AND_SWAP, READ_KINDS, READ_RANGE, WRITE_RANGE, Kind
 from rayrdma.model.permissions import Permission
@@ -24,21 +32,80 @@ from rayrdma.model.regions import Region
 class Registers:
     """Blocking versions of the single-memory operations of `rayrdma.Process`, such as ``read`` and ``write``.
 
+    Each method raises `UsageError` for an invalid argument, and `EnvironmentProblem` if the memory has crashed.
+
     Args:
-        operate: executes one operation, given its `Kind` and its arguments.
+        operate: executes one operation, given its `Kind` and its valid arguments.
+        ranks, memories: how many of each the group has.
     """
 
-    def __init__(self, operate: Callable[..., Any]) -> None:
+    def __init__(self, operate: Callable[..., Any], ranks: int, memories: int, regions: Sequence[Region]) -> None:
         self._operate = operate
+        self._ranks = ranks
+        self._memories = memories
+        self._regions = regions
 
-    def __getattr__(self, operation: str) -> Callable[..., Any]:
-        names = [kind.name.lower() for kind in Kind]
-        if operation not in names:
-            raise AttributeError(f"there is no register operation {operation!r}. Use one of: {', '.join(names)}")
-        return partial(self._operate, Kind[operation.upper()])
+    def read(self, memory: int, region: str, register: int) -> Any:
+        """Return a register's value, None if it was never written, or NAK."""
+        check_not_awaited("read")
+        memory, declared = self._locate(memory, region)
+        return self._operate(Kind.READ, memory, region, require_registers(declared, register))
+
+    def read_region(self, memory: int, region: str) -> Any:
+        """Return a tuple of the values of all registers of a region, or NAK."""
+        check_not_awaited("read_region")
+        memory, _ = self._locate(memory, region)
+        return self._operate(Kind.READ_REGION, memory, region)
+
+    def read_range(self, memory: int, region: str, first: int, count: int) -> Any:
+        """Return a tuple of the values of ``count`` registers starting at ``first``, or NAK."""
+        check_not_awaited("read_range")
+        memory, declared = self._locate(memory, region)
+        count = require_integer(count, "the number of registers to read", least=1)
+        return self._operate(READ_RANGE, memory, region, require_registers(declared, first, count), count)
+
+    def write(self, memory: int, region: str, register: int, value: Any) -> Any:
+        """Write one register. Return ACK, or NAK if this rank may not write the region."""
+        check_not_awaited("write")
+        memory, declared = self._locate(memory, region)
+        check_value(declared, value)
+        return self._operate(Kind.WRITE, memory, region, require_registers(declared, register), value)
+
+    def write_range(self, memory: int, region: str, first: int, values: Sequence[Any]) -> Any:
+        """Write ``values`` to consecutive registers starting at ``first``. Return ACK or NAK."""
+        check_not_awaited("write_range")
+        memory, declared = self._locate(memory, region)
+        if not isinstance(values, Sized) or len(values) == 0:
+            raise UsageError(f"write_range() cannot write {values!r:.60}; pass a list of at least one value")
+        first = require_registers(declared, first, len(values))
+        for value in values:
+            check_value(declared, value)
+        return self._operate(WRITE_RANGE, memory, region, first, values)
+
+    def compare_and_swap(self, memory: int, region: str, register: int, expected: Any, new: Any) -> Any:
+        """Atomically write ``new`` if the register holds ``expected``. Return the old value or NAK."""
+        check_not_awaited("compare_and_swap")
+        memory, declared = self._locate(memory, region)
+        check_value(declared, expected)
+        check_value(declared, new)
+        return self._operate(COMPARE_AND_SWAP, memory, region, require_registers(declared, register), expected, new)
+
+    def change_permission(self, memory: int, region: str, permission: Permission) -> None:
+        """Request a new permission, given in ranks. The memory ignores it unless the region's policy allows it."""
+        check_not_awaited("change_permission")
+        memory, _ = self._locate(memory, region)
+        check_permission(permission, self._ranks)
+        self._operate(CHANGE_PERMISSION, memory, region, permission)
+
+    def _locate(self, memory: int, region: str) -> tuple[int, Region]:
+        return require_memory(memory, self._memories), require_region(region, self._regions)
+
+    def __getattr__(self, operation: str) -> NoReturn:
+        names = ", ".join(kind.name.lower() for kind in Kind)
+        raise AttributeError(f"there is no register operation {operation!r}. Use one of: {names}")
 
 
-def memory_backed_registers(replica: LocalReplica, ranks: Ranks) -> Registers:
+def memory_backed_registers(replica: LocalReplica, ranks: Ranks, spec: ActorSpec) -> Registers:
     """Return a `Registers` that operates directly on the group's memories.
 
     Permissions in the arguments are translated from ranks to process ids.
@@ -50,16 +117,21 @@ def memory_backed_registers(replica: LocalReplica, ranks: Ranks) -> Registers:
             last = ranks.permission(last)
         return replica.calls.run_memory_operation(kind.name.lower(), *others, last)
 
-    return Registers(operate)
+    return Registers(operate, ranks.count, spec.memories, spec.regions)
 
 
-def log_backed_registers(joined: Joined, rank: int) -> Registers:
-    """Return a `Registers` that executes each operation as a call to the group's `StoredGroup` state."""
+def log_backed_registers(joined: Joined, rank: int, ranks: Ranks, state: StoredGroup) -> Registers:
+    """Return a `Registers` that executes each operation as a call to the group's `StoredGroup` state.
+
+    Args:
+        state: a copy of that state, of any age. Only the declarations of its regions are read.
+    """
 
     def operate(kind: Kind, *arguments: Any) -> Any:
         return (joined.look if kind in READ_KINDS else joined.operate)(rank, kind, *arguments)
 
-    return Registers(operate)
+    regions = [each.region for each in state.memories[0].regions.values()]
+    return Registers(operate, ranks.count, len(state.memories), regions)
 
 
 class StoredGroup(Agreements):

@@ -151,5 +151,6 @@ class LocalCalls:
         if not completion.done and (
             supervisor.log_dir.segments.single_node or not completed.wait(MEMORY_OPERATION_TIMEOUT_S)
         ):
-            raise EnvironmentProblem(f"memory {arguments[0]} has crashed: it does not respond")
+            supervisor.log_dir.check_available()  # stopping a group also crashes its memories
+            raise EnvironmentProblem(f"memory {arguments[0]} has crashed: it does not respond; use another memory")
         return completion.value

@@ -14,6 +14,7 @@ actor that sends messages adds the dispatcher's. One lock, `ReplicaSupervisor.lo
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Any
 
 from rayrdma.actors.replicated.code.importer import USER_PROCESS_MODULES, Modules
 from rayrdma.actors.replicated.node.heartbeats import Priority
@@ -101,9 +102,14 @@ class LocalReplica:
         return self._supervisor.incarnation.replica.state.sessions.size
 
     @property
+    def state(self) -> Any:
+        """This replica's copy of the actor; None for a pool. Without the lock, read only what no method changes."""
+        return getattr(self._supervisor.incarnation.machine, "value", None)
+
+    @property
     def has_finalizers(self) -> bool:
         """Whether the actor is stand-alone, and its class has a method that runs at its end."""
-        return bool(finalizers_of(type(getattr(self._supervisor.incarnation.machine, "value", None))))
+        return bool(finalizers_of(type(self.state)))
 
     def snapshot(self) -> bytes | None:
         """Return this replica's serialized state, or None while the replica restarts or has diverged."""

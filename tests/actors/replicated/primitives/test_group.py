@@ -13,6 +13,7 @@ import ray
 
 import rayrdma
 from rayrdma.actors.replicated.primitives.group_registers import StoredGroup, log_backed_registers
+from rayrdma.actors.replicated.primitives.ranks import Ranks
 from rayrdma.model.errors import EnvironmentProblem, NoSuchRegister, UsageError
 from rayrdma.protocols import FastAndRobust, PaxosTwoPhase, ProtectedMemoryPaxos
 from rayrdma.testing.world.ray_handles import SimulatedActorClass
@@ -108,7 +109,7 @@ def test_who_comes_late_to_a_run_is_told_its_decision(trainers: list[Any]) -> No
 
 def test_stored_registers_are_those_of_the_model() -> None:
     group = StoredGroup(2, (rayrdma.Region("lamp", registers=3, permission=rayrdma.everyone(2)),))
-    first, second = (log_backed_registers(group, rank) for rank in (0, 1))  # type: ignore[arg-type]
+    first, second = (log_backed_registers(group, rank, Ranks(2, 1), group) for rank in (0, 1))  # type: ignore[arg-type]
     assert first.write(0, "lamp", 0, "on") is rayrdma.ACK
     assert first.write_range(0, "lamp", 1, ["a", "b"]) is rayrdma.ACK
     assert second.compare_and_swap(0, "lamp", 1, "a", "c") == "a"
@@ -143,3 +144,17 @@ def test_a_group_that_has_no_room_leaves_nothing_behind(clean_world: World) -> N
     ):
         rayrdma.Group("vast", regions=[vast])
     wait_for(lambda: not clean_world.host.list_shared_memory(), "what was made of it to go")
+
+
+@pytest.mark.slow
+@pytest.mark.live
+def test_a_crashed_memory_stays_crashed_when_everybody_restarts(trainers: list[Any]) -> None:
+    pids = ray.get([trainer.pid.remote() for trainer in trainers])
+    agreed = ray.get(trainers[0].agree.remote("best", "first"))
+    rayrdma.Group("trainers").crash_memory(0)
+    for pid in pids:
+        os.kill(pid, signal.SIGKILL)
+    assert ray.get([trainer.agree.remote("best", "second") for trainer in trainers]) == [agreed] * 3
+    assert ray.get(trainers[1].read.remote(1)) == (None, None)
+    with pytest.raises(EnvironmentProblem, match="memory 0 has crashed"):
+        ray.get(trainers[1].read.remote(0))
