@@ -1,4 +1,4 @@
-"""Exact fault tolerance of a shared-memory graph, by integer programming (HiGHS, through scipy).
+"""Exact fault tolerance of a shared-memory graph, by integer programming (HiGHS, in `solver.py`).
 
 Each process owns a memory that its neighbours can also access. N[v] is process v with its neighbours, and a set C of
 survivors *represents* N[C]. There are three programs:
@@ -22,6 +22,7 @@ recounted in integers, but its claim that no better solution exists is trusted.
 from __future__ import annotations
 
 import math
+import threading
 import time
 from fractions import Fraction
 from typing import Any
@@ -30,23 +31,26 @@ import numpy as np
 import numpy.typing as npt
 
 from .attack import represented, within_two
+from .solver import Program, maximise
 from .topology import Topology
 
 Processes = npt.NDArray[np.int64]
-Numbers = npt.NDArray[np.float64]
 
 TOLERANCE = 1e-6
 
 
-def largest_blocking_set(topology: Topology, seconds: float, nodes: int | None = None) -> tuple[Processes, int]:
+def largest_blocking_set(
+    topology: Topology, seconds: float, nodes: int | None = None, cancelled: threading.Event | None = None
+) -> tuple[Processes, int]:
     """Find the largest set of survivors that represents at most n/2 processes.
 
     Args:
         seconds: the solver's time limit.
         nodes: the solver's limit on search tree nodes. Unlike a time limit, it gives the same result on every host.
+        cancelled: an event with which another thread stops the solver.
     Returns:
         The set in ascending order, and an upper bound on the size of any such set. The bound equals the set's size
-        unless the solver hit a limit.
+        unless the solver hit a limit or crashed.
     """
     from scipy.sparse import block_array
 
@@ -55,16 +59,19 @@ def largest_blocking_set(topology: Topology, seconds: float, nodes: int | None =
     # The variables are membership in C (the survivors), then in W.
     matrix = block_array([[-source, target], [None, -total]])
     low = np.concatenate([np.zeros(source.shape[0]), [-half]])
-    solution, bound = _maximise(np.repeat([1.0, 0.0], n), matrix, low, np.ones(2 * n), seconds, nodes)
+    program = Program(np.repeat([1.0, 0.0], n), matrix, low, np.ones(2 * n))
+    solution, bound = maximise(program, seconds, nodes, cancelled)
     return _interior(topology, solution[n:] > 0.5), _integer_bound(bound, half)
 
 
-def largest_cut(topology: Topology, seconds: float, nodes: int | None = None) -> tuple[Processes, int]:
+def largest_cut(
+    topology: Topology, seconds: float, nodes: int | None = None, cancelled: threading.Event | None = None
+) -> tuple[Processes, int]:
     """Find the largest side of an SM-cut: a set that shares no reachable memory with an equally large set.
 
     Returns:
         The side in ascending order, and an upper bound on the smaller side of any cut. The bound is at most the
-        returned side's size unless the solver hit a limit.
+        returned side's size unless the solver hit a limit or crashed.
     """
     from scipy.sparse import block_array
 
@@ -75,11 +82,14 @@ def largest_cut(topology: Topology, seconds: float, nodes: int | None = None) ->
     matrix = block_array([[-source, -target, None], [total, None, -one], [None, total, -one]])
     low = np.concatenate([-np.ones(source.shape[0]), [0, 0]])
     highest = np.append(np.ones(2 * n), half)
-    solution, bound = _maximise(np.append(np.zeros(2 * n), 1.0), matrix, low, highest, seconds, nodes)
+    program = Program(np.append(np.zeros(2 * n), 1.0), matrix, low, highest)
+    solution, bound = maximise(program, seconds, nodes, cancelled)
     return np.flatnonzero(solution[:n] > 0.5), _integer_bound(bound, half)
 
 
-def least_expanding(topology: Topology, best: Processes, seconds: float) -> tuple[Processes, bool]:
+def least_expanding(
+    topology: Topology, best: Processes, seconds: float, cancelled: threading.Event | None = None
+) -> tuple[Processes, bool]:
     """Find the set of 1 to n/2 processes with the fewest outside neighbours per member.
 
     Args:
@@ -97,8 +107,8 @@ def least_expanding(topology: Topology, best: Processes, seconds: float) -> tupl
     while True:
         least = expansion_of(topology, best)
         p, q = least.numerator, least.denominator
-        objective = np.repeat([float(p + q), float(-q)], n)
-        solution, bound = _maximise(objective, matrix, low, np.ones(2 * n), deadline - time.monotonic())
+        program = Program(np.repeat([float(p + q), float(-q)], n), matrix, low, np.ones(2 * n))
+        solution, bound = maximise(program, deadline - time.monotonic(), None, cancelled)
         found = np.flatnonzero(solution[:n] > 0.5)
         if 1 <= len(found) <= n // 2 and expansion_of(topology, found) < least:
             best = found
@@ -123,31 +133,6 @@ def _constraint_blocks(indptr: Processes, indices: npt.NDArray[np.int32]) -> tup
     rows = np.arange(count + 1)
     source = csr_array((np.ones(count), np.repeat(np.arange(n), np.diff(indptr)), rows), shape=(count, n))
     return source, csr_array((np.ones(count), indices, rows), shape=(count, n)), np.ones((1, n))
-
-
-def _maximise(
-    objective: Numbers, matrix: Any, low: Numbers, highest: Numbers, seconds: float, nodes: int | None = None
-) -> tuple[Numbers, float]:
-    """Maximise ``objective @ x`` over integers with ``matrix @ x >= low`` and ``0 <= x <= highest``.
-
-    Returns:
-        The best solution found (zeros if there is none), and the solver's upper bound on the objective.
-    """
-    from scipy.optimize import Bounds, LinearConstraint, milp
-
-    options: dict[str, float] = {"time_limit": max(0.0, seconds), "mip_rel_gap": 0.0}
-    if nodes is not None:
-        options["node_limit"] = nodes
-    result = milp(
-        -objective,
-        integrality=np.ones(len(objective)),
-        bounds=Bounds(0, highest),
-        constraints=LinearConstraint(matrix, low, np.inf),
-        options=options,
-    )
-    solution: Numbers = np.zeros(len(objective)) if result.x is None else result.x
-    bound = math.inf if result.mip_dual_bound is None else -float(result.mip_dual_bound)
-    return solution, bound
 
 
 def _interior(topology: Topology, colour: npt.NDArray[np.bool_]) -> Processes:

@@ -29,6 +29,7 @@ import math
 import threading
 from collections.abc import Callable
 from fractions import Fraction
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -155,9 +156,9 @@ def analyse(topology: Topology, *, seconds: float = 60.0, seed: int = 0) -> Tole
     """
     eigen = spectrum(topology)
     (expansion, expansion_attack), (hbo, hbo_attack), (partition, partition_attack) = _run_in_threads(
-        lambda: _expansion(topology, eigen, seconds, seed),
-        lambda: _hbo(topology, eigen, seconds, None, seed),
-        lambda: _partition(topology, eigen, seconds, None, seed),
+        partial(_expansion, topology, eigen, seconds, seed),
+        partial(_hbo, topology, eigen, seconds, None, seed),
+        partial(_partition, topology, eigen, seconds, None, seed),
     )
     paper = closed = opened = None
     if expansion is not None:
@@ -214,13 +215,18 @@ def slide_formula(n: int, h: Fraction) -> int:
 
 
 def _hbo(
-    topology: Topology, eigen: Spectrum, seconds: float, nodes: int | None, seed: int
+    topology: Topology,
+    eigen: Spectrum,
+    seconds: float,
+    nodes: int | None,
+    seed: int,
+    cancelled: threading.Event | None = None,
 ) -> tuple[Bound, Bound | None]:
     n = topology.n
     upper_bound = 0 if topology.degree_min + 1 > n // 2 else min(eigen.largest_blocking, _trivial_size_bound(topology))
     found = attack.blocking_set(topology, most=upper_bound, seed=seed)
     if len(found) < upper_bound and _solvable(topology, seconds):
-        solved, at_most = exact.largest_blocking_set(topology, seconds, nodes)
+        solved, at_most = exact.largest_blocking_set(topology, seconds, nodes, cancelled)
         found, upper_bound = max(found, solved, key=len), min(upper_bound, at_most)
     refuted = Bound(n - len(found) - 1, ATTACK, found.tolist())
     if len(found) == upper_bound:
@@ -229,13 +235,18 @@ def _hbo(
 
 
 def _partition(
-    topology: Topology, eigen: Spectrum, seconds: float, nodes: int | None, seed: int
+    topology: Topology,
+    eigen: Spectrum,
+    seconds: float,
+    nodes: int | None,
+    seed: int,
+    cancelled: threading.Event | None = None,
 ) -> tuple[CutBound, CutBound | None]:
     n = topology.n
     upper_bound = 0 if attack.all_within_two(topology) else min(eigen.largest_cut, _trivial_size_bound(topology))
     cut = _cut(topology, attack.cut_side(topology, most=upper_bound, seed=seed))
     if _smaller_side(cut) < upper_bound and _solvable(topology, seconds):
-        side, at_most = exact.largest_cut(topology, seconds, nodes)
+        side, at_most = exact.largest_cut(topology, seconds, nodes, cancelled)
         cut, upper_bound = max(cut, _cut(topology, side), key=_smaller_side), min(upper_bound, at_most)
     found = _smaller_side(cut)
     refuted = CutBound(n - found - 1, ATTACK, cut if found else None)
@@ -245,7 +256,7 @@ def _partition(
 
 
 def _expansion(
-    topology: Topology, eigen: Spectrum, seconds: float, seed: int
+    topology: Topology, eigen: Spectrum, seconds: float, seed: int, cancelled: threading.Event
 ) -> tuple[Expansion | None, Expansion | None]:
     n = topology.n
     if n == 1:
@@ -257,7 +268,7 @@ def _expansion(
     found = attack.least_expanding(topology, least=lower_bound, seed=seed)
     proved = exact.expansion_of(topology, found) == lower_bound
     if not proved and _solvable(topology, seconds):
-        found, proved = exact.least_expanding(topology, found, seconds)
+        found, proved = exact.least_expanding(topology, found, seconds, cancelled)
     h = exact.expansion_of(topology, found)
     refuted = Expansion(float(h), EXACT if proved else ATTACK, str(h), found.tolist())
     return (refuted, None) if proved else (Expansion(_round_down(lower_bound), CERTIFIED), refuted)
@@ -295,25 +306,30 @@ def _solvable(topology: Topology, seconds: float) -> bool:
     return seconds > 0 and len(topology.indices) + topology.n <= MAX_SOLVER_ENTRIES
 
 
-def _run_in_threads(*functions: Callable[[], Any]) -> list[Any]:
+def _run_in_threads(*functions: Callable[[threading.Event], Any]) -> list[Any]:
     """Call the functions in parallel threads and return their results in order.
 
-    The threads are daemons because the solver cannot be interrupted, and Ctrl-C should not wait for it.
+    Each function gets an event that is set on Ctrl-C, which stops its solver. The threads are daemons because the
+    search for attacks cannot be interrupted, and Ctrl-C should not wait for it.
     """
     results: dict[int, Any] = {}
     failures: list[BaseException] = []
+    cancelled = threading.Event()
 
     def answer(number: int) -> None:
         try:
-            results[number] = functions[number]()
+            results[number] = functions[number](cancelled)
         except BaseException as error:
             failures.append(error)
 
     threads = [threading.Thread(target=answer, args=(number,), daemon=True) for number in range(len(functions))]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
+    try:
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join()
+    finally:
+        cancelled.set()
     if failures:
         raise failures[0]
     return [results[number] for number in range(len(functions))]

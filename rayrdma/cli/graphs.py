@@ -9,7 +9,7 @@ from typing import Annotated, Any
 
 import typer
 
-from rayrdma.cli.output import print_command_result, progress_reporter, warn_unused
+from rayrdma.cli.output import print_command_result, progress_reporter, warn_unused, warnings_as_lines
 from rayrdma.clusters.capacity import format_byte_count
 from rayrdma.clusters.nic import NicCache
 from rayrdma.clusters.tolerance import analyse
@@ -56,9 +56,9 @@ def topology(
     if not seconds >= 0:
         raise UsageError(f"--seconds must be 0 or more, not {seconds:g}")
     with progress_reporter(lines=False):
-        tolerance = analyse(
-            read_topology(name, processes, degree, offsets, sizes, file, columns, seed), seconds=seconds, seed=seed
-        )
+        graph = read_topology(name, processes, degree, offsets, sizes, file, columns, seed)
+        with warnings_as_lines():  # the solver warns if it crashes
+            tolerance = analyse(graph, seconds=seconds, seed=seed)
     print_command_result(tolerance, as_json, show_tolerance)
     return 0
 

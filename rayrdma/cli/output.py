@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 import threading
 import time
+import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import TypeVar
@@ -103,6 +104,16 @@ def printable(line: str) -> str:
 def warn(line: str) -> None:
     """Print a warning on standard error. The command continues."""
     print(f"rayrdma: warning: {line}", file=sys.stderr)
+
+
+@contextmanager
+def warnings_as_lines() -> Iterator[None]:
+    """Print each different warning of a block with `warn`, after the block has succeeded."""
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always", UserWarning)
+        yield
+    for line in dict.fromkeys(str(warning.message) for warning in caught):
+        warn(line)
 
 
 def warn_unused(engine: str, ray_options: Mapping[str, object], simulator_options: Mapping[str, object] = {}) -> None:

@@ -1,0 +1,152 @@
+"""Call a native library in a worker process, so that its crash is an exception and Ctrl-C can interrupt it.
+
+A worker is a new interpreter that runs this module. A fork is unsafe among Ray's threads, and `multiprocessing` would
+import the user's script again. A worker takes about half a second to load scipy, so calls in quick succession share it.
+"""
+
+from __future__ import annotations
+
+import atexit
+import fcntl
+import os
+import resource
+import signal
+import subprocess
+import sys
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from multiprocessing.connection import Connection, Pipe
+from typing import Any, TypeVar, cast
+
+from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.process_state import per_process
+
+T = TypeVar("T")
+
+IDLE_TIMEOUT_S = 2.0
+"""How long a worker is kept for another call."""
+CANCEL_POLL_INTERVAL_S = 0.05
+_PROGRAM = f"import sys; sys.path[:] = sys.argv[2:]; from {__name__} import serve; serve(int(sys.argv[1]))"
+
+
+class WorkerCrashed(EnvironmentProblem):
+    """A worker process could not be started, or ended without a result."""
+
+
+class Cancelled(Exception):
+    """The result of a call is no longer needed."""
+
+
+def call_isolated(function: Callable[[], T], cancelled: threading.Event | None = None) -> T:
+    """Return ``function()``, computed in a worker process, or raise its exception. Its warnings are discarded.
+
+    Args:
+        function: a function that can be pickled, such as a `functools.partial` of a module's function.
+        cancelled: an event with which another thread ends the call. The main thread needs none for Ctrl-C.
+    Raises:
+        WorkerCrashed: the worker ended without a result. The message says how.
+        Cancelled: ``cancelled`` was set.
+    """
+    try:
+        worker = _idle.take() or _Worker()
+    except OSError as error:
+        raise WorkerCrashed(f"its process could not start: {error.strerror}") from error
+    try:
+        result, failure = worker.call(function, cancelled or threading.Event())
+    except BaseException:
+        worker.kill()
+        raise
+    _idle.keep(worker)
+    if failure is not None:
+        raise failure
+    return cast(T, result)
+
+
+def serve(descriptor: int) -> None:
+    """Execute the calls that arrive on a connection. This is the main function of a worker."""
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # the caller handles a crash, so it must leave no core file
+    with Connection(descriptor) as connection, suppress(EOFError):
+        while True:
+            function = connection.recv()
+            try:
+                connection.send((function(), None))
+            except Exception as error:
+                connection.send((None, error))
+
+
+class _Worker:
+    """A process that executes one call at a time, and does not outlive its parent."""
+
+    def __init__(self) -> None:
+        self._connection, remote = Pipe()
+        watched, self._lifeline = Pipe(duplex=False)
+        with remote, watched:
+            self.process = subprocess.Popen(
+                [sys.executable, "-W", "ignore", "-c", _PROGRAM, str(remote.fileno()), *map(str, sys.path)],
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.DEVNULL,
+                pass_fds=(remote.fileno(), watched.fileno()),
+                process_group=0,  # Ctrl-C must reach only the parent, or it would look like a crash
+            )
+            # The kernel kills the worker when the lifeline closes, even if the parent got SIGKILL and the worker is in
+            # native code. PR_SET_PDEATHSIG would already kill it when the thread that started it ends.
+            fcntl.fcntl(watched, fcntl.F_SETOWN, self.process.pid)
+            fcntl.fcntl(watched, fcntl.F_SETSIG, signal.SIGKILL)
+            fcntl.fcntl(watched, fcntl.F_SETFL, os.O_ASYNC)
+
+    def call(self, function: Callable[[], Any], cancelled: threading.Event) -> tuple[Any, Exception | None]:
+        """Return the function's result and None, or None and its exception."""
+        try:
+            self._connection.send(function)
+            while not self._connection.poll(CANCEL_POLL_INTERVAL_S):
+                if cancelled.is_set():
+                    raise Cancelled
+            return cast(tuple[Any, Exception | None], self._connection.recv())
+        except (EOFError, OSError):
+            code = self.process.wait()
+            how = signal.strsignal(-code) if code < 0 else f"exit code {code}"
+            raise WorkerCrashed(f"its process ended: {how}") from None
+
+    def kill(self) -> None:
+        self.process.kill()
+        self.process.wait()
+        self._connection.close()
+        self._lifeline.close()
+
+
+class _IdleWorkers:
+    """The workers that wait for another call, each with the timer that ends it."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._timers: dict[_Worker, threading.Timer] = {}
+
+    def take(self) -> _Worker | None:
+        with self._lock:
+            while self._timers:
+                worker, timer = self._timers.popitem()
+                timer.cancel()
+                if worker.process.poll() is None:
+                    return worker
+        return None
+
+    def keep(self, worker: _Worker) -> None:
+        timer = threading.Timer(IDLE_TIMEOUT_S, self._expire, (worker,))
+        timer.daemon = True
+        with self._lock:
+            self._timers[worker] = timer
+            timer.start()
+
+    def clear(self) -> None:
+        while worker := self.take():
+            worker.kill()
+
+    def _expire(self, worker: _Worker) -> None:
+        with self._lock:
+            if self._timers.pop(worker, None):  # a call may have taken the worker just as the timer fired
+                worker.kill()
+
+
+_idle = per_process(_IdleWorkers, reset_on_fork=True)
+atexit.register(_idle.clear)
