@@ -13,17 +13,24 @@ import shlex
 import unicodedata
 import warnings
 from collections.abc import Iterator, Sequence
-from itertools import combinations, zip_longest
+from itertools import combinations, pairwise, takewhile, zip_longest
 from pathlib import Path
 from typing import NamedTuple
 
 from rayrdma.clusters.parsed_graph import ParsedGraph
 from rayrdma.model.errors import UsageError
 
+from .weights import check_weights, has_weights
+
 SEPARATORS = {"\t": "a tab", ";": "';'", ",": "','", " ": "a space"}
 MAX_NAME_CHARACTERS = 1000
 """The maximum length of a node name, in characters."""
-HEADINGS = {"source": "target", "from": "to", "src": "dst", "node1": "node2", "node_1": "node_2", "start": "end"}
+MAX_TITLE_LINES = 20
+"""The maximum number of lines above a header."""
+HEADINGS = {
+    "source": "target", "from": "to", "src": "dst", "node1": "node2", "node_1": "node_2", "start": "end",
+    "fromnodeid": "tonodeid",
+}  # fmt: skip
 """Common header names for the two endpoint columns of an edge list, as first column -> second column."""
 _HEADER = re.compile(r"\A#.*(?=\n# GMT )")
 """Matches the first line of the comment that networkx writes at the top of an adjacency list."""
@@ -36,10 +43,14 @@ _COMMENT = re.compile(r"(#|%|//)(\s|$)|sep=.$", re.IGNORECASE)
 _QUOTED = re.compile(r'(?:^|(?<=[\s,;]))"[^"]*"?', re.MULTILINE)
 """A quoted cell, which may span several lines."""
 _TWO_WORDS = re.compile(r"\s*\S*[^\s,;]\s+[^\s,;]\S*\s*")
+_DECIMAL_COMMA = re.compile(r"[^,\t;]+[\t;][^,\t;]+[\t;] *[+-]?\d+,\d+")
+_SPACED_DECIMAL_COMMA = re.compile(r"[^\s,]+ +[^\s,]+ +[+-]?\d+,\d+")
+"""Two names and a weight such as ``1,5``, separated by tabs or semicolons, or by spaces."""
 _SUSPICIOUS_NAMES = {
     r"^([-\u2013\u2014?.]+|#?N/A|NaN|NULL)$": "leave the cell empty if a node has no edge, or put it in quotes",
     r"(^| )#": "put a name with '#' in quotes, and a comment on a line of its own",
     r"^[([{]|:$": "remove brackets and colons, or put it in quotes; save lists of neighbours as .adjlist",
+    r"^```": "remove the Markdown fences around the table",
     r"^[\d.]+( [\d.]+)+$": "write one edge per line, such as 0 1",
 }
 """Patterns of unquoted names that are probably input errors, each with the advice for its error message."""
@@ -70,11 +81,13 @@ class Row(NamedTuple):
 def read_edge_list(text: str, file: Path, columns: Sequence[str] = ()) -> ParsedGraph:
     """Parse an edge list: one edge per line. A line with a single name is a node without edges.
 
-    The first line may be a header. The endpoints come from the two ``columns`` if they are given, and otherwise from
-    columns with common names, such as ``source,target``. Other columns, such as weights, are ignored.
+    The edges may have a header, and a title above it. The endpoints come from the two ``columns`` if they are given,
+    and otherwise from columns with common names, such as ``source,target``. Other columns, such as weights, are
+    ignored. Without a header, those must be numbers that follow the endpoints.
     """
     text, columns = unicodedata.normalize("NFC", text), [unicodedata.normalize("NFC", name) for name in columns]
     text = _COLUMNS.sub(lambda found: _uncomment(found, columns), text)
+    title, text = _split_title(text, file, columns)
     rows, graph = list(_rows(text, file)), ParsedGraph(file)
     if not rows:
         return graph
@@ -83,12 +96,15 @@ def read_edge_list(text: str, file: Path, columns: Sequence[str] = ()) -> Parsed
     ends = _named_endpoint_columns(rows[0], columns) if columns or by_networkx else _guess_endpoint_columns(rows)
     heading = [name.lower() for name in rows[0].fields] if ends else []
     (source, target), width = sorted(ends) or (0, 1), len(heading) or 2
+    if not heading and has_weights(table := [row.fields for row in rows]):
+        check_weights(table, file)
+        rows = [row._replace(fields=row.fields[:2]) for row in rows]
     for row in rows[1:] if heading else rows:
         if len(row.fields) > width:
             raise row.error(
                 f"has {row.fields[width]!r} after {'its last column' if heading else 'the two names of an edge'}; "
-                "remove extra values such as weights, or name all columns in the first line and select the two "
-                "endpoints with --columns A,B (matrices are not supported)"
+                "give every edge a numeric weight or none, or name all columns in the first line and select the two "
+                "endpoints with --columns A,B (save a matrix as .mtx, and lists of neighbours as .adjlist)"
             )
         cells = row.fields + [""] * (width - len(row.fields))
         names = [*filter(None, (cells[source], cells[target]))]
@@ -101,6 +117,7 @@ def read_edge_list(text: str, file: Path, columns: Sequence[str] = ()) -> Parsed
             raise row.error("repeats the header; remove it")
         _add(graph, row, names, "type" in heading and cells[heading.index("type")].lower() == "directed")
     _check_one_spelling(graph)
+    _check_title_is_no_edge(title, len(heading), graph)
     for row in rows:
         for cell in graph.names.keys() & row.fields if row.quoted and not row.spaced else ():
             if re.search("[,;]", cell) and all(part.strip() in graph.names for part in re.split("[,;]", cell)):
@@ -177,7 +194,7 @@ def _rows(text: str, file: Path) -> Iterator[Row]:
         if spaced and "#" in fields:  # drop a trailing comment
             fields = fields[: fields.index("#")]
         if separator not in line and " " in line and len(fields) == 1 and '"' not in line:
-            raise row.error(f"has no {SEPARATORS[separator]}, which separates names elsewhere")
+            raise row.error(f"has no {SEPARATORS[separator].removeprefix('a ')}, which separates names elsewhere")
         while fields and not fields[-1]:
             fields.pop()
         if any(len(name) > MAX_NAME_CHARACTERS for name in fields):
@@ -193,8 +210,12 @@ def _clean(text: str) -> str:
 def _separator(text: str, file: Path) -> str:
     bare = _QUOTED.sub("", text).split("\n")
     found = [separator for separator in "\t;," if any(separator in line for line in bare)]
+    if len(found) > 1 and all(map(_DECIMAL_COMMA.fullmatch, bare)):
+        found.remove(",")
     if len(found) > 1:  # keep the candidates that occur equally often in every line; the others are part of names
         found = [separator for separator in found if len({line.count(separator) for line in bare}) == 1] or found
+    elif found == [","] and all(map(_SPACED_DECIMAL_COMMA.fullmatch, bare)):
+        found.append(" ")  # ambiguous: "a b 1,5" may have the weight 1.5, or join "a b 1" and 5
     elif found and found != ["\t"] and all(_TWO_WORDS.fullmatch(line) for line in bare):
         found.append(" ")  # ambiguous: "a,b c" may be a and "b c", or "a,b" and c
     if len(found) > 1:
@@ -244,6 +265,53 @@ def _uncomment(found: re.Match[str], columns: Sequence[str]) -> str:
     named = {cell.strip().lower() for cell in re.split("[\t,;]", found[2])}
     wanted = [{*map(str.lower, columns)}] if columns else [{*usual} for usual in HEADINGS.items() if len(named) > 2]
     return found[1] + found[2] if any(ends <= named for ends in wanted) else found[0]
+
+
+def _split_title(text: str, file: Path, columns: Sequence[str]) -> tuple[list[Row], str]:
+    """Return the lines above a recognized header, and the text in which those lines are blank.
+
+    This comes before parsing, because a title need not follow the table's separator or its rules for quotes.
+    """
+    lines = text.split("\n", MAX_TITLE_LINES + 1)
+    # A line with networkx's attributes is an edge, whatever its nodes are called, so no header comes after it.
+    candidates = takewhile(lambda line: not _DATA.search(line), lines[: MAX_TITLE_LINES + 1])
+    top = [
+        Row(file, number, _loose_cells(line), spaced=not re.search("[\t,;]", line))
+        for number, line in enumerate(candidates, 1)
+        if not _COMMENT.match(line.strip())
+    ]
+    wanted = [{*map(str.lower, columns)}] if columns else [{*usual} for usual in HEADINGS.items()]
+    # A line with separators is preferred, because a title such as "Source target pairs" looks like a header too.
+    headers = sorted((row for row in top if _is_header(row, wanted)), key=lambda row: row.spaced)
+    title = [row for row in top if headers and row.line < headers[0].line and row.fields]
+    for row in title:
+        lines[row.line - 1] = ""
+    return title, "\n".join(lines)
+
+
+def _loose_cells(line: str) -> list[str]:
+    """Return the non-empty cells of a line whose separator is not yet known."""
+    cell = r' *"[^"]*"|[^\t,;]+' if re.search("[\t,;]", line) else r'"[^"]*"|\S+'
+    return [name for found in re.findall(cell, line) if (name := _clean(found).strip('"'))]
+
+
+def _is_header(row: Row, wanted: list[set[str]]) -> bool:
+    cells = [cell.lower() for cell in row.fields]
+    # Between spaces, the two names must be adjacent, or the title "Calls from Ann to Bob" would be a header.
+    groups = [{*pair} for pair in pairwise(cells)] if row.spaced else [{*cells}]
+    return any(ends <= group for ends in wanted for group in groups)
+
+
+def _check_title_is_no_edge(title: list[Row], width: int, graph: ParsedGraph) -> None:
+    """Reject a skipped line that has the header's ``width`` and names a node. Warn if it only has that width."""
+    for row in title:
+        if len(row.fields) == width and graph.names.keys() & row.fields:
+            raise row.error("is above the header, but may be an edge; move it below the header, or remove it")
+    # Words are no evidence: most short titles have as many of them as a header.
+    if wide := [row.line for row in title if len(row.fields) == width and not row.spaced]:
+        warnings.warn(
+            f"{graph.where(wide[0])} is skipped as a title; if it is an edge, move it below the header", stacklevel=1
+        )
 
 
 def _named_endpoint_columns(first: Row, columns: Sequence[str]) -> list[int]:

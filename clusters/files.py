@@ -1,4 +1,4 @@
-"""Read a shared-memory graph from a file in one of the formats that networkx writes. The suffix selects the parser."""
+"""Read a shared-memory graph from a file in one of the common formats. The suffix selects the parser."""
 
 from __future__ import annotations
 
@@ -15,12 +15,23 @@ from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import MALFORMED_DATA_ERRORS
 from rayrdma.text_files import read_bytes, read_text
 
+from .dot import read_dot
 from .edge_lists import read_adjacency_list, read_edge_list
+from .matrix_market import BANNER, read_matrix_market
 from .pajek import read_pajek
 from .xml_graphs import read_xml
 
 _JSON_START = re.compile(r'\s*(\{\s*"[^"\n]*"\s*:|\[\s*[\[{])')
-"""Matches the start of a JSON object, or of an array of arrays or objects. Detects JSON saved with a table's suffix."""
+"""Matches the start of a JSON object, or of an array of arrays or objects."""
+_PAJEK_START = re.compile(r"\s*\*(vertices|network)", re.IGNORECASE)
+_DOT_START = re.compile(r"""\s*(strict\s+)?(di)?graph(\s+(\w+|"[^"]*"))?\s*\{(?![}'"])""", re.IGNORECASE)
+"""Matches the start of a DOT graph, but not an edge of networkx such as ``graph b {}``."""
+_GML_KEY = re.compile(
+    r'"[^"]*"|#.*|\b(?:(graph|node|edge)(?=\s*\[)|(id|source|target|directed|label)(?=\s))', re.IGNORECASE
+)
+"""Matches a string, a comment, a key that opens a block (group 1), or another key that we use (group 2)."""
+_GML_GRAPH = re.compile(r'"[^"]*"|#.*|\b(graph\s*\[)')
+_JSON_KEY = re.compile(r'"(nodes|edges|links|directed|id|label|name|source|target)"(?=\s*:)', re.IGNORECASE)
 
 
 def read_graph(file: Path, columns: Sequence[str] = ()) -> ParsedGraph:
@@ -38,13 +49,14 @@ def read_graph(file: Path, columns: Sequence[str] = ()) -> ParsedGraph:
     if reader is None:
         return read_xml(read_bytes(file, GRAPH_FILE_ADVICE), file)
     text = read_text(file, GRAPH_FILE_ADVICE)
-    if reader is read_edge_list and text.lstrip().lower().startswith(("*vertices", "*network")):
-        reader = read_pajek  # Pajek files are also commonly saved as .txt
-    if reader is read_edge_list and _JSON_START.match(text):
-        if columns:
-            raise UsageError(f"{file} holds JSON, not a table; omit --columns")
-        reader = _read_node_link
-    return read_edge_list(text, file, columns) if columns else reader(text, file)
+    if reader is not read_edge_list:
+        return reader(text, file)
+    for name, start, reader in _SAVED_AS_TABLES:
+        if start.match(text):
+            if columns:
+                raise UsageError(f"{file} holds {name}, not a table; omit --columns")
+            return reader(text, file)
+    return read_edge_list(text, file, columns)
 
 
 def parsed_from_networkx(graph: Any, source: Path | str) -> ParsedGraph:
@@ -60,6 +72,8 @@ def parsed_from_networkx(graph: Any, source: Path | str) -> ParsedGraph:
 def _read_gml(text: str, file: Path) -> ParsedGraph:
     import networkx as nx
 
+    # networkx refuses parallel links unless the graph declares them, which most files do not.
+    text = _GML_GRAPH.sub(lambda found: f"{found[1]} multigraph 1 " if found[1] else found[0], _lower_gml_keys(text))
     try:
         return parsed_from_networkx(nx.parse_gml(text.split("\n"), label="id"), file)
     except UsageError:
@@ -67,6 +81,16 @@ def _read_gml(text: str, file: Path) -> ParsedGraph:
     except Exception as error:  # networkx raises many different exception types for malformed GML
         reason = " ".join(str(error).partition("Hint:")[0].split())
         raise UsageError(f"{file} is not a valid GML graph: {reason[:200] or type(error).__name__}") from error
+
+
+def _lower_gml_keys(text: str) -> str:
+    """Rewrite a file that has blocks such as ``Node [`` with the lower-case keys that networkx expects.
+
+    Other files stay as they are, because they may use keys such as ``Source`` and ``ID`` for data of their own.
+    """
+    if all(found[1].islower() for found in _GML_KEY.finditer(text) if found[1]):
+        return text
+    return _GML_KEY.sub(lambda found: found[0].lower() if found.lastindex else found[0], text)
 
 
 def _read_graph6(text: str, file: Path) -> ParsedGraph:
@@ -118,6 +142,8 @@ class _NodeLink(msgspec.Struct):
 
 
 def _read_node_link(text: str, file: Path) -> ParsedGraph:
+    if '"nodes"' not in text:  # some serializers capitalize every key
+        text = _JSON_KEY.sub(lambda found: found[0].lower(), text)
     try:
         data = msgspec.json.decode(text, type=_NodeLink)
     except MALFORMED_DATA_ERRORS as error:
@@ -142,6 +168,15 @@ READERS: dict[str, Callable[[str, Path], ParsedGraph]] = {
     ".gml": _read_gml,
     **dict.fromkeys((".g6", ".graph6", ".s6", ".sparse6"), _read_graph6),
     **dict.fromkeys((".net", ".pajek"), read_pajek),
+    **dict.fromkeys((".dot", ".gv"), read_dot),
+    ".mtx": read_matrix_market,
     ".json": _read_node_link,
 }
 """The parser for each text format, keyed by file suffix."""
+_SAVED_AS_TABLES: tuple[tuple[str, re.Pattern[str], Callable[[str, Path], ParsedGraph]], ...] = (
+    ("a Pajek network", _PAJEK_START, read_pajek),
+    ("JSON", _JSON_START, _read_node_link),
+    ("DOT", _DOT_START, read_dot),
+    ("a matrix", BANNER, read_matrix_market),
+)
+"""The formats that are recognized by their start in a file with a table's suffix, such as .txt."""

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import warnings
+from collections import Counter
 from dataclasses import dataclass, field
+from decimal import Decimal
 from pathlib import Path
 
 from rayrdma.model.errors import UsageError
@@ -46,38 +49,61 @@ class ParsedGraph:
     def numbered(self) -> tuple[list[str], list[tuple[int, int]]]:
         """Number the nodes from 0, and return their names in that order and the edges between the numbers.
 
-        If all names are integers, the nodes are sorted numerically. Otherwise they keep the order of the source.
+        If all names are integers, the nodes are sorted numerically. Otherwise they keep the order of the source. Loops
+        and parallel links do not change who can access which memory, so they are dropped with one warning.
 
         Raises:
-            UsageError: an edge refers to an unknown node, is a self-loop, is repeated, or is directed and has no
-                reverse edge.
+            UsageError: an edge refers to an unknown node, or is directed and has no reverse edge.
         """
-        names = self.names
-        if len(set(names.values())) < len(names):
-            names = {node: node for node in names}
-        nodes = list(names)
-        if all(name.removeprefix("-").isdecimal() for name in names.values()):
-            nodes.sort(key=lambda node: int(names[node]))
-        number = {node: process for process, node in enumerate(nodes)}
-        seen: set[tuple[int, int]] = set()
+        number = {node: process for process, node in enumerate(self._ordered_nodes())}
+        names = self._unique_names()
+        # The two directions of an edge are different pairs, because many files list both.
+        pairs: set[tuple[int, int]] = set()
+        redundant: list[tuple[str, str, int]] = []
         for one, other, _, line in self.edges:
             for end in (one, other):
                 if end not in number:
                     raise UsageError(f"{self.where(line)} has an edge to {end!r}, which is not one of its nodes")
-            if one == other:
-                raise UsageError(
-                    f"{self.where(line)} joins {names[one]!r} to itself; remove it: a process has its own memory"
-                )
-            edge = number[one], number[other]
-            if edge in seen:
-                raise UsageError(
-                    f"{self.where(line)} joins {names[one]!r} and {names[other]!r} a second time; remove the duplicate"
-                )
-            seen.add(edge)
+            pair = number[one], number[other]
+            if one == other or pair in pairs:
+                redundant.append((names[one], names[other], line))
+            else:
+                pairs.add(pair)
         for one, other, directed, line in self.edges:
-            if directed and (number[other], number[one]) not in seen:
+            if directed and one != other and (number[other], number[one]) not in pairs:
                 raise UsageError(
                     f"{self.where(line)} has a directed edge from {names[one]!r} to {names[other]!r} and none back; "
                     "connections go both ways, so save the graph as undirected"
                 )
-        return [names[node].translate(_CONTROL_TO_SPACE) for node in nodes], list(seen)
+        if redundant:
+            self._warn_of_redundant_edges(redundant)
+        return [names[node].translate(_CONTROL_TO_SPACE) for node in number], list(pairs)
+
+    def _ordered_nodes(self) -> list[str]:
+        # If a name is repeated, the names do not define an order, so the ids do.
+        has_repeats = len(set(self.names.values())) < len(self.names)
+        keys = {node: node for node in self.names} if has_repeats else self.names
+        if all(key.removeprefix("-").isdecimal() for key in keys.values()):
+            return sorted(keys, key=lambda node: Decimal(keys[node]))  # int refuses numbers with thousands of digits
+        return list(keys)
+
+    def _unique_names(self) -> dict[str, str]:
+        """Return each node's name. Nodes that share a name get their ids appended, as in ``London (7)``."""
+        uses = Counter(self.names.values())
+        names = dict(self.names)
+        for node, name in self.names.items():
+            if uses[name] > 1:
+                while uses[names[node]]:  # another node may already be called "London (7)"
+                    names[node] += f" ({node})"
+                uses[names[node]] = 1
+        return names
+
+    def _warn_of_redundant_edges(self, redundant: list[tuple[str, str, int]]) -> None:
+        kinds = Counter("loop" if one == other else "parallel link" for one, other, _ in redundant)
+        counts = " and ".join(f"{count:,} {kind}{'s' if count > 1 else ''}" for kind, count in sorted(kinds.items()))
+        one, other, line = redundant[0]
+        warnings.warn(
+            f"ignored {counts} in {self.source}, starting with {one!r} to {other!r}"
+            f"{f' in line {line}' if line else ''}; such links do not change who can access which memory",
+            stacklevel=1,
+        )

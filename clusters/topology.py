@@ -82,8 +82,10 @@ class Topology:
     def from_networkx(cls, graph: Any, name: str) -> Topology:
         """Convert a networkx graph. Each process is named after its node's ``label`` attribute, or else the node.
 
+        Parallel edges and self-loops are dropped with a warning.
+
         Raises:
-            UsageError: the graph has a one-way edge, parallel edges, a self-loop, or no nodes.
+            UsageError: the graph has a one-way edge, or no nodes.
         """
         return cls._from_parsed(parsed_from_networkx(graph, name))
 
@@ -217,7 +219,8 @@ def make_topology(
         sizes: the length of a ``torus`` in each dimension, the sizes of ``disjoint-clusters``, the two sides of a
             ``complete-bipartite`` graph, or a ``barbell``'s clique size and path length.
         file: the path of a graph file. The suffix selects the format: .edgelist .edges .csv .tsv .txt .adjlist .gml
-            .graphml .g6 .s6 .net .gexf, or .json (node-link).
+            .graphml .g6 .s6 .net .gexf .dot .gv .mtx, or .json (node-link). Weights are ignored. Parallel links and
+            loops are dropped with a warning.
         columns: for a tabular file, the header names of the two columns that hold the endpoints of the edges.
         seed: the seed of a ``random-regular`` graph. Other graphs ignore it.
     Raises:

@@ -7,22 +7,26 @@ from xml.etree import ElementTree
 
 from rayrdma.clusters.parsed_graph import ParsedGraph
 from rayrdma.model.errors import UsageError
+from rayrdma.text_files import decode_text, has_byte_order_mark
 
 DIRECTED = {"directed": True, "undirected": False, "mutual": False, "true": True, "false": False}
 """Whether an edge is directed, by the value of its ``type`` attribute (GEXF) or ``directed`` attribute (GraphML)."""
 
 
 def read_xml(content: bytes, file: Path) -> ParsedGraph:
-    """Parse a GraphML or GEXF file, in the encoding that its XML declaration specifies."""
+    """Parse a GraphML or GEXF file, in the encoding that its byte order mark or its XML declaration specifies."""
+    # An editor that saves a file in another encoding writes a byte order mark, but does not update the declaration.
+    document = decode_text(content, file) if has_byte_order_mark(content) else content
     try:
-        elements = [(each.tag.rpartition("}")[2], each) for each in ElementTree.fromstring(content).iter()]
+        root = ElementTree.fromstring(document)
     # ValueError and LookupError come from an unsupported or unknown encoding.
     except (ElementTree.ParseError, ValueError, LookupError) as error:
         raise UsageError(f"{file} is not valid XML: {error}") from error
+    elements = [(each.tag.rpartition("}")[2], each) for each in root.iter()]
     graphs = [each for tag, each in elements if tag == "graph"]
     if len(graphs) != 1:
         raise UsageError(f"{file} holds {len(graphs)} graphs; save exactly one, without nested groups of nodes")
-    directed = "directed" in (graphs[0].get("edgedefault"), graphs[0].get("defaultedgetype"))
+    directed = "directed" in (graphs[0].get("edgedefault", "").lower(), graphs[0].get("defaultedgetype", "").lower())
     labels = {each.get("id") for tag, each in elements if tag == "key" and each.get("attr.name") in ("label", "name")}
     graph = ParsedGraph(file)
     for tag, each in elements:
@@ -30,7 +34,7 @@ def read_xml(content: bytes, file: Path) -> ParsedGraph:
             graph.node(each.get("id", ""), each.get("label") or _label(each, labels))
         elif tag == "edge":
             direction = each.get("directed") or each.get("type") or ""
-            graph.edge(each.get("source", ""), each.get("target", ""), DIRECTED.get(direction, directed))
+            graph.edge(each.get("source", ""), each.get("target", ""), DIRECTED.get(direction.lower(), directed))
         elif tag == "hyperedge":
             raise UsageError(f"{file} has a hyperedge; replace it with one edge per pair of nodes")
     return graph

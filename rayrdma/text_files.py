@@ -44,7 +44,16 @@ def read_text(file: Path, hint: str) -> str:
     Raises:
         UsageError: the file cannot be read, or is not text.
     """
-    content = read_bytes(file, hint)
+    return decode_text(read_bytes(file, hint), file)
+
+
+def has_byte_order_mark(content: bytes) -> bool:
+    """Return whether ``content`` starts with the byte order mark of a Unicode encoding."""
+    return content.startswith(tuple(_BOM_ENCODINGS))
+
+
+def decode_text(content: bytes, file: Path) -> str:
+    """Decode the content of ``file`` as `read_text` does."""
     encoding = next((name for mark, name in _BOM_ENCODINGS.items() if content.startswith(mark)), "UTF-8")
     try:
         text = content.decode(encoding)

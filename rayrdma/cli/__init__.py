@@ -134,7 +134,7 @@ def _check_arguments(arguments: list[str]) -> None:
 
 
 _EXTRAS = {
-    **dict.fromkeys(("matplotlib", "networkx", "pyarrow", "scipy"), "lab"),
+    **dict.fromkeys(("matplotlib", "networkx", "pyarrow", "pygraphviz", "scipy"), "lab"),
     **dict.fromkeys(("grpc", "google", "pysyncobj"), "compare"),
     "aiohttp": "ui",
 }

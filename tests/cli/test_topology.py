@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from rayrdma.clusters import solver
+from rayrdma.clusters.isolation import WorkerCrashed
 from tests.cli.command import Command
 
 
@@ -160,6 +162,39 @@ def test_scale_names_the_extra_before_it_runs(rayrdma: Command, monkeypatch: pyt
     monkeypatch.setitem(sys.modules, "scipy", None)
     rayrdma.fails(69, ["scipy", "[lab]"], "scale", "--engine", "sim", "--topology", "ring", "--processes", "100")
     assert not Path("runs").exists()
+
+
+def test_parallel_links_and_loops_get_one_line(rayrdma: Command) -> None:
+    Path("sites.csv").write_text("Ann,Bob\nAnn,Bob\nBob,Bob\n")
+    finished = rayrdma("topology", "sites.csv", "--json")
+    assert finished.json["edges"] == 1
+    (line,) = finished.errors.splitlines()
+    assert line.startswith("rayrdma: warning: ignored 1 loop and 1 parallel link in sites.csv")
+
+
+def test_names_stay_text(rayrdma: Command) -> None:
+    names = ["<img src=x>", "[/red]:smile:", "</script>", "a\x1b[2Jb"]
+    graph = {"nodes": [{"id": name} for name in names], "edges": [{"source": names[0], "target": names[1]}]}
+    Path("odd.json").write_text(json.dumps(graph))
+    run = "run", "hybrid-ben-or", "--topology", "odd.json"
+    for text in (shown(rayrdma, "odd.json"), " ".join(rayrdma(*run).output.split())):
+        assert all(name in text for name in names[:3])
+        assert "\x1b" not in text
+    page = Path(rayrdma(*run, "--trace", "--json").json["diagram"]).read_text()
+    assert "&lt;img src=x&gt;" in page
+    assert "<img" not in page
+
+
+def test_a_failed_solver_leaves_the_bounds(rayrdma: Command, monkeypatch: pytest.MonkeyPatch) -> None:
+    def crash(*_: object) -> None:
+        raise WorkerCrashed("its process ended: Killed")
+
+    monkeypatch.setattr(solver, "call_isolated", crash)
+    finished = rayrdma("topology", "random-regular", "--processes", "24", "--degree", "3")
+    assert finished.code == 0
+    assert "certified: at least" in finished.output
+    (line,) = finished.errors.splitlines()
+    assert line.startswith("rayrdma: warning: the exact solver failed (its process ended: Killed)")
 
 
 def test_one_crash_is_singular(rayrdma: Command) -> None:

@@ -62,12 +62,6 @@ BAD_GRAPHS: list[tuple[nx.Graph, tuple[str, ...], str]] = [
         ("gml", "graphml", "net", "gexf", "json"),
         "a directed edge from '0' to '1' and none",
     ),
-    (
-        nx.MultiGraph([(0, 1), (0, 1)]),
-        ("gml", "graphml", "s6", "net", "gexf", "json", "edgelist"),
-        "joins '0' and '1' a second time",
-    ),
-    (nx.Graph([(0, 1), (1, 1)]), tuple(sorted(set(WRITERS) - {"g6"})), "joins '1' to itself"),
     (nx.Graph(), tuple(WRITERS), "has no processes; a graph needs 1 or more"),
 ]
 
@@ -98,7 +92,7 @@ def test_a_file_that_is_no_graph(content: bytes, suffix: str, tmp_path: Path) ->
 def test_files_that_can_not_be_read(tmp_path: Path) -> None:
     with pytest.raises(UsageError, match=r"cannot read .*: No such file or directory"):
         make_topology("file", file=tmp_path / "missing.gml")
-    with pytest.raises(UsageError, match=r"has an unknown suffix; use one of .adjlist, .csv, .edgelist"):
+    with pytest.raises(UsageError, match=r"has an unknown suffix; use one of .adjlist, .csv, .dot, .edgelist"):
         make_topology("file", file=tmp_path / "missing.png")
     (tmp_path / "folder.gml").mkdir()
     with pytest.raises(UsageError, match=r"cannot read .*: Is a directory"):
@@ -118,6 +112,7 @@ def edges_of(file: Path, columns=None) -> str:
 
 XML = "<graphml xmlns='http://graphml.graphdrawing.org/xmlns'>{}<graph edgedefault='undirected'>{}</graph></graphml>"
 ENDS = "<node id='a'/><node id='b'/>"
+MATRIX = "%%MatrixMarket matrix "
 
 MEANT = [
     # suffix, what the file holds, its edges
@@ -164,13 +159,50 @@ MEANT = [
         ),
         "Ann-1",
     ),
-    ("net", "*Vertices 3\n1 Ann\n2 Ann\n*Arcs\n*Edges\n1 3 0.5\n", "1-3 2"),
+    ("net", "*Vertices 3\n1 Ann\n2 Ann\n*Arcs\n*Edges\n1 3 0.5\n", "Ann (1)-3 Ann (2)"),
     ("net", '*Vertices 3\n1 "New York" 0.1 0.2\n*Edgeslist\n1 2 3\n', "New York-2 New York-3"),
     ("txt", '*Vertices 3\n1 "A"\n2 "B"\n3 "C"\n*Edges\n1 2\n2 3\n', "A-B B-C"),
     ("net", "*Vertices 3\n*Matrix\n0 1 0.0\n1 0 0.5\n0 0.5 0\n", "1-2 2-3"),
     ("json", '{"nodes": [{"id": 0}, {"id": 1}], "links": [{"source": "0", "target": "1"}]}', "0-1"),
     ("json", '{"nodes": [{"name": "Ann"}, {"name": "Bob"}], "links": [{"source": 0, "target": 1}]}', "Ann-Bob"),
     ("g6", ":An\r\n", "0-1"),
+    # Repeated labels. The ids still give the order, as they did when they replaced all names.
+    ("net", "*Vertices 3\n1 9\n2 9\n3 5\n*Edges\n1 3\n", "9 (1)-5 9 (2)"),
+    ("net", '*Vertices 3\n1 A\n2 A\n3 "A (1)"\n*Edges\n1 3\n', "A (1) (1)-A (1) A (2)"),
+    # Titles
+    ("csv", "Friends,,\nsource,target\nAnn,Bob\n", "Ann-Bob"),
+    ("csv", 'Source target list of "ours\n\nBy Ann; 2020; draft\nFrom,To\nAnn,Bob\n', "Ann-Bob"),
+    ("txt", "Calls from Ann to Bob\nsource target\nAnn Bob\n", "Ann-Bob"),
+    ("tsv", "My friends\nFromNodeId\tToNodeId\n1\t2\n", "1-2"),
+    # Weights
+    ("edgelist", "0 1 7\n1 2 7\n2 0 7\n", "0-1 0-2 1-2"),
+    ("edgelist", "a b 0.5\nb c -1E-3\nd\n", "a-b b-c d"),
+    ("edgelist", "1\n2 3 0.5\n3 4 0.5\n", "2-3 3-4 1"),
+    ("csv", "a;b;1,5\nb;c;2,5\n", "a-b b-c"),
+    ("csv", "6,2,4,1289241911.7\n6,5,2,1289241941.5\n", "2-6 5-6"),
+    # Letter case
+    (
+        "GML",
+        'Graph [ Node [ ID 0 Label "Node [" ] NODE [ ID 1 Label "b" ] Edge [ Source 0 Target 1 ] ]',
+        "Node [-b",
+    ),
+    ("gml", 'Creator "graph [" graph [ node [ id 0 ID 7 ] node [ id 1 ] edge [ source 0 target 1 Source 9 ] ]', "0-1"),
+    ("json", '{"Nodes": [{"Id": "a"}, {"Id": "b"}], "Edges": [{"Source": "a", "Target": "b"}]}', "a-b"),
+    ("gexf", '<?xml version="1.0" encoding="UTF-8"?>' + XML.format("", "<node id='0' label='Zoë'/>"), "Zoë"),
+    # DOT
+    ("dot", 'GRAPH { a -- b -- "Zoë" [weight=2]; d } // end', "a-b b-Zoë d"),
+    (
+        "gv",
+        '/* x */ strict graph g {\n node [label="\\N"]\n a [label="New\\nYork"]\n a:n -- {b c}\n}',
+        "New York-b New York-c",
+    ),
+    ("txt", "digraph { a -> b -> a; subgraph cluster { b -> c [dir=both] } }", "a-b b-c"),
+    ("txt", "graph b {}\nb c {}\n", "graph-b b-c"),
+    # Matrix Market
+    ("mtx", MATRIX + "coordinate pattern symmetric\n% c\n\n4 4 2\n2 1\n\n3 2", "1-2 2-3 4"),
+    ("MTX", "\n%MATRIXMARKET MATRIX COORDINATE INTEGER GENERAL\n2\t2\t2\n1;2;0,5\n2;1;7\n", "1-2"),
+    ("csv", MATRIX + "coordinate real symmetric,,\n2,2,1\n2,1,0.5\n", "1-2"),
+    ("mtx", MATRIX + "array real general\n2 2\n0\n1\n1\n0\n", "1-2"),
 ]
 
 
@@ -185,7 +217,7 @@ def test_a_file_is_read_as_it_was_meant(suffix: str, content: str, edges: str, e
 
 REFUSED = [
     # suffix, what the file holds, what is said of it
-    ("edgelist", "0 1\n0 2 7\n", "line 2 of .* has '7' after the two names of an edge; remove .* weights"),
+    ("edgelist", "0 1\n0 2 7\n", "line 2 of .* has '7' after the two names of an edge; give every edge a numeric"),
     ("edgelist", "0: 1\n1: 2\n", "line 1 of .* has the name '0:'; .* save lists of neighbours as .adjlist"),
     ("edgelist", "a #4\nb a\n", "line 1 of .* has the name '#4'; put a name with '#' in quotes"),
     ("edgelist", "0-1\n1-2\n", "has no line with two names; write an edge as: ann bob"),
@@ -196,11 +228,27 @@ REFUSED = [
     ("edgelist", "0 1, 1 2\n", "line 1 of .* has the name '0 1'; write one edge per line"),
     ("edgelist", "\x1b[1mann bob\n", "or contain control characters"),
     ("csv", "Name,Friend\nAnn,Bob\nBob,Cid\n", "line 1 of .* like a header, [^;]*; pass --columns Name,Friend "),
-    (
-        "csv",
-        "Friends,,\nsource,target\nAnn,Bob\n",
-        "line 2 of .* looks like a header, .* remove the lines above",
-    ),
+    ("csv", "Ann,Cy\nsource,target\nAnn,Bob\n", "line 1 of .* is above the header, but may be an edge"),
+    ("csv", "```\nsource,target\nAnn,Bob\n```\n", "line 4 of .* remove the Markdown fences"),
+    ("txt", "0 1 1\n1 0 1\n1 1 0\n", "may be an adjacency matrix; save it as .mtx"),
+    ("txt", "0 1 1 0\n1 0 1 0\n", "may be an adjacency matrix; save it as .mtx"),
+    ("txt", "0 1 3\n1 0 2\n2 1 3\n3 0 2\n", "may list the neighbours of each node; save it as .adjlist"),
+    ("txt", "3 3 2\n1 2 5\n2 3 5\n", "may begin with the size of a matrix"),
+    ("txt", "a b 1,5\nb c 1,5\n", "may separate names by ',' or a space"),
+    ("dot", "digraph { a -> b }", "has a directed edge from 'a' to 'b' and none back"),
+    ("dot", "graph {\n a -> b }", "is not valid DOT: .*syntax error in line 2 near '->'"),
+    ("dot", "graph { 1a -- b }", "is not valid DOT: .*badly delimited number '1a'"),
+    ("dot", "graph { a -- b } graph { c -- d }", "save exactly one graph"),
+    ("dot", "graph { a -- b } c -- d", "save exactly one graph"),
+    ("dot", 'graph { "%a" -- b }', "has a node whose name is empty or starts with '%'"),
+    ("dot", "", "is not valid DOT"),
+    ("mtx", MATRIX + "coordinate pattern general\n2 3 1\n1 2\n", "is not square: it has 2 rows and 3 columns"),
+    ("mtx", MATRIX + "coordinate pattern general\n2 2 1\n1 2\n", r"not symmetric: .* at \(1, 2\) and none at \(2, 1\)"),
+    ("mtx", MATRIX + "coordinate pattern symmetric\n2 2 2\n2 1\n", "is not a valid Matrix Market file"),
+    ("mtx", MATRIX + "coordinate pattern symmetric\n2 2 1\n3 1\n", "is not a valid Matrix Market file: Line 3"),
+    ("mtx", MATRIX + "coordinate pattern symmetric\n2 2 1\n2 1x\n", "line 3 of .* has '1x'"),
+    ("mtx", MATRIX + "coordinate pattern symmetric\n9999999999999 9999999999999 0\n", "would take about"),
+    ("mtx", "2 2 1\n2 1\n", "has no Matrix Market banner"),
     ("csv", "source,target\nsource,a\na,target\n", "line 1 of .* or pass --columns source,target"),
     ("csv", "source,target,type\na,b,Directed\n", "line 2 of .* has a directed edge from 'a' to 'b' and none back"),
     ("csv", "source,target\nSmith, Al,Bo\n", "line 2 of .* has 'Bo' after its last column"),
@@ -256,6 +304,7 @@ def test_what_may_be_another_graph_is_refused(suffix: str, content: str, said: s
     [
         ("Person,Friend,Start,End\nAnn,Bob,2019,2021\nBob,Cy,2020,2022\n", ("person", "Friend"), "Ann-Bob Bob-Cy"),
         ("source;Who;Whom\nmail;Ann;Bob\nmail;Cy;\n", ("Who", "Whom"), "Ann-Bob Cy"),
+        ("Our team\nWho,Whom\nAnn,Bob\n", ("Who", "Whom"), "Ann-Bob"),
         ("# From\tTo\n0\t1\n", ("From", "To"), "0-1"),
         ("a,Zoë\nAnn,Bob\nCy,\n", ("Zoe\u0308", "a"), "Ann-Bob Cy"),
         ("0,1\n0,2\n1,2\n", ("0", "1"), "0-2 1-2"),
@@ -283,6 +332,40 @@ def test_columns_that_are_not_there(suffix, columns, said, tmp_path):
     (tmp_path / f"graph.{suffix}").write_text("a,b,a,c\n1,2,3,4\na,b,a,c\n")
     with pytest.raises(UsageError, match=said):
         edges_of(tmp_path / f"graph.{suffix}", columns)
+
+
+@pytest.mark.parametrize("suffix", sorted(set(WRITERS) - {"g6"}))
+def test_parallel_links_and_loops_get_one_warning(suffix: str, tmp_path: Path) -> None:
+    file = tmp_path / f"graph.{suffix}"
+    WRITERS[suffix](nx.MultiGraph([(0, 1), (0, 1), (0, 1), (1, 1), (1, 2)]), file)
+    with pytest.warns(UserWarning, match=r"ignored 1 loop( and 2 parallel links)? in .*, starting with") as caught:
+        assert edges_of(file) == "0-1 1-2"
+    assert len(caught) == 1
+
+
+GML_NODES = "node [ id 0 ] node [ id 1 ] node [ id 2 ]"
+GML_EDGES = "edge [ source 0 target 1 ] edge [ source 0 target 1 ] edge [ source 1 target 2 ]"
+WARNED = [
+    # suffix, what the file holds, its edges, the warning
+    ("gml", f"graph [ {GML_NODES} {GML_EDGES} ]", "0-1 1-2", "ignored 1 parallel link in"),
+    ("graphml", XML.format("", ENDS + 2 * "<edge source='a' target='b'/>"), "a-b", "ignored 1 parallel link in"),
+    ("txt", "# FromNodeId\tToNodeId\n0\t1\n1\t0\n1\t1\n1\t2\n2\t1\n", "0-1 1-2", "1 loop in .* '1' to '1' in line 4;"),
+    ("txt", "0 1\n2 2\n", "0-1 2", "ignored 1 loop"),
+    ("dot", "digraph { a -> a -> b -> a -> b }", "a-b", "ignored 1 loop and 1 parallel link in"),
+    ("mtx", MATRIX + "coordinate real symmetric\n2 2 3\n1 1 4\n2 1 -1\n2 2 4\n", "1-2", "ignored 2 loops in"),
+    ("mtx", MATRIX + "coordinate real symmetric\n3 3 2\n2 1 1\n3 1 0\n", "1-2 3", "value 0, which are not read"),
+    ("csv", "Year,2020\nsource,target\na,b\n", "a-b", "line 1 of .* is skipped as a title; if it is an edge"),
+    ("csv", "0,5,6\n1,6,7\n", "0-5 1-6", "column 3 of .* is read as weights, although it contains node names"),
+    ("txt", "a b 1\na c 0\n", "a-b a-c", "with the weight 0 are read as edges"),
+]
+
+
+@pytest.mark.parametrize(("suffix", "content", "edges", "said"), WARNED)
+def test_what_is_left_out_gets_one_warning(suffix: str, content: str, edges: str, said: str, tmp_path: Path) -> None:
+    (tmp_path / f"graph.{suffix}").write_text(content)
+    with pytest.warns(UserWarning, match=said) as caught:
+        assert edges_of(tmp_path / f"graph.{suffix}") == edges
+    assert len(caught) == 1
 
 
 def test_a_third_column_of_friends_is_not_left_out_without_a_word(tmp_path):

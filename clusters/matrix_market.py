@@ -1,0 +1,86 @@
+"""Parse an adjacency matrix in Matrix Market format with scipy, whose native parser runs in a worker process."""
+
+from __future__ import annotations
+
+import io
+import re
+import warnings
+from functools import partial
+from pathlib import Path
+
+import numpy as np
+import numpy.typing as npt
+
+from rayrdma.model.errors import UsageError
+
+from .capacity import BYTES_PER_NODE, require_bytes
+from .isolation import WorkerCrashed, call_isolated
+from .parsed_graph import ParsedGraph
+
+BANNER = re.compile(r"\s*%+ *MatrixMarket\b(.*)", re.IGNORECASE)
+"""The first line. Some collections write it with a single '%'."""
+_EXAMPLE = "%%MatrixMarket matrix coordinate pattern symmetric"
+_COMMENT = re.compile(r"^[ \t]*%.*", re.MULTILINE)
+_NOT_A_NUMBER = re.compile(r"(?<!\S)(?![+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?(?!\S))\S+")
+
+
+def read_matrix_market(text: str, file: Path) -> ParsedGraph:
+    """Parse a square matrix. Nodes are numbered from 1, and every entry other than 0 is an edge."""
+    try:
+        n, entries, zeros = call_isolated(partial(_parse, _normalize(text, file), file))
+    except WorkerCrashed as error:
+        raise UsageError(f"scipy cannot read {file} ({error}); save the graph as an edge list") from error
+    rows, columns = entries.T
+    one_way = ~np.isin(columns * n + rows, rows * n + columns)
+    if one_way.any():
+        row, column = entries[one_way][0] + 1
+        raise UsageError(
+            f"the matrix in {file} is not symmetric: it has an entry at ({row}, {column}) and none at "
+            f"({column}, {row}); connections go both ways, so add it, or write 'symmetric' in the first line"
+        )
+    if zeros:
+        warnings.warn(f"{file} lists entries with the value 0, which are not read as edges", stacklevel=1)
+    names = [str(node) for node in range(1, n + 1)]
+    graph = ParsedGraph(file, dict(zip(names, names, strict=True)))
+    for row, column in entries[rows <= columns].tolist():
+        graph.edge(names[row], names[column])
+    return graph
+
+
+def _normalize(text: str, file: Path) -> bytes:
+    """Rewrite the letter case and the separators as scipy expects them. Every line keeps its number."""
+    banner = BANNER.match(text)
+    if banner is None:
+        raise UsageError(f"{file} has no Matrix Market banner; begin it with a line like {_EXAMPLE}")
+    # In a matrix of integers, scipy would read 0.5 as 0.
+    kind = " ".join(re.findall(r"[\w-]+", banner[1].lower())).replace("integer", "real")
+    body = "\n" * banner[0].count("\n") + _COMMENT.sub("", text[banner.end() :])
+    # The line of sizes has only integers, so a comma there is a separator. Otherwise commas are decimal commas.
+    comma = " " if "," in body.lstrip().partition("\n")[0] else "."
+    body = re.sub(r"[^\S\n]|;", " ", body).replace(",", comma)
+    if wrong := _NOT_A_NUMBER.search(body):  # scipy would ignore whatever follows the first digits
+        line = body.count("\n", 0, wrong.start()) + 1
+        raise UsageError(f"line {line} of {file} has {wrong[0][:40]!r}; write only numbers, and '%' before a comment")
+    return f"%%MatrixMarket {kind}{body}\n".encode()
+
+
+def _parse(content: bytes, file: Path) -> tuple[int, npt.NDArray[np.int64], int]:
+    """Return the number of rows, the positions of the entries other than 0, and the number of listed zeros."""
+    from scipy.io import mminfo, mmread
+    from scipy.sparse import coo_array
+
+    try:
+        n, width, count, *_ = mminfo(io.BytesIO(content))
+        if n != width:
+            raise UsageError(
+                f"the matrix in {file} is not square: it has {n:,} rows and {width:,} columns; "
+                "save an adjacency matrix, with one row and one column for each node"
+            )
+        require_bytes(BYTES_PER_NODE * (n + count), f"the matrix in {file}")
+        matrix = coo_array(mmread(io.BytesIO(content)))
+    except UsageError:
+        raise
+    except (ValueError, OverflowError) as error:
+        raise UsageError(f"{file} is not a valid Matrix Market file: {error} Export it again") from None
+    is_edge = matrix.data != 0
+    return n, np.column_stack([matrix.row, matrix.col]).astype(np.int64)[is_edge], int((~is_edge).sum())

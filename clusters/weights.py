@@ -1,0 +1,64 @@
+"""Decide whether a table without a header is an edge list with weights, or something else with the same shape."""
+
+from __future__ import annotations
+
+import re
+import warnings
+from pathlib import Path
+
+from rayrdma.model.errors import UsageError
+
+Table = list[list[str]]
+"""The cells of each line."""
+
+MAX_COLUMNS = 4
+"""Two endpoints, a weight and a timestamp, as in the files of SNAP and KONECT."""
+_NUMBER = re.compile(r"[+-]?((\d+([.,]\d*)?|[.,]\d+)(e[+-]?\d+)?|inf|nan)", re.IGNORECASE)
+_ZERO = re.compile(r"[+-]?[0.,]+")
+_REMEDY = "write a header such as 'source target weight' above the edges"
+
+
+def has_weights(table: Table) -> bool:
+    """Return whether every edge is followed by the same count of numbers. A line with one cell is a node."""
+    widths = {len(cells) for cells in table} - {1}
+    if len(widths) != 1 or not 2 < max(widths) <= MAX_COLUMNS:
+        return False
+    return all(_NUMBER.fullmatch(cell) for cells in table for cell in cells[2:])
+
+
+def check_weights(table: Table, file: Path) -> None:
+    """Reject a table that `has_weights` if another meaning is as likely, and warn if one is possible."""
+    edges = [cells for cells in table if len(cells) > 1]
+    if _is_matrix(table):
+        raise UsageError(f"{file} may be an adjacency matrix; save it as .mtx, or {_REMEDY}")
+    if table[0] == [table[0][0], table[0][0], str(len(table) - 1)]:  # rows, columns and entries
+        raise UsageError(f"{file} may begin with the size of a matrix; remove that line, or {_REMEDY}")
+    # The first column of an adjacency list has no repeats, and neither has a column of row numbers.
+    if len({cells[0] for cells in edges}) == len(edges):
+        if _is_adjacency_list(edges):
+            raise UsageError(f"{file} may list the neighbours of each node; save it as .adjlist, or {_REMEDY}")
+        third = {cells[2] for cells in edges}
+        if len(third) > 1 and not third.isdisjoint(cells[1] for cells in edges):
+            warnings.warn(
+                f"column 3 of {file} is read as weights, although it contains node names; "
+                "to choose the endpoints, write 'source' and 'target' above their columns",
+                stacklevel=1,
+            )
+    if any(_ZERO.fullmatch(cells[2]) for cells in edges):
+        warnings.warn(f"lines of {file} with the weight 0 are read as edges; remove them if they are not", stacklevel=1)
+
+
+def _is_matrix(table: Table) -> bool:
+    """Return whether the table has only zeros and ones, or is a symmetric square of numbers."""
+    if all(cell in ("0", "1", "0.0", "1.0") for cells in table for cell in cells):
+        return len(table) > 1
+    return len(table) == len(table[0]) and table == [list(column) for column in zip(*table, strict=False)]
+
+
+def _is_adjacency_list(table: Table) -> bool:
+    """Return whether each line names different nodes, whose own lines name its first node in turn."""
+    neighbours = {node: others for node, *others in table}
+    return all(
+        len({node, *others}) == len(others) + 1 and all(node in neighbours.get(other, ()) for other in others)
+        for node, others in neighbours.items()
+    )
