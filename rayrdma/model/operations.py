@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+from collections.abc import Callable
 from typing import Any
 
 from .tasks import Completion, Scheduler, Task
@@ -44,6 +45,17 @@ memory, because NIC atomics and CPU atomics are generally not atomic with respec
 """
 
 OPERATION_DELAYS = 2
+
+
+def map_stored_values(kind: Kind, argument: Any, change: Callable[[Any], Any]) -> Any:
+    """Return an operation's argument with ``change`` applied to each value that the operation may store."""
+    if kind is WRITE:
+        return change(argument)
+    if kind is WRITE_RANGE:
+        return tuple(map(change, argument))
+    if kind is COMPARE_AND_SWAP:
+        return argument[0], change(argument[1])
+    return argument
 
 
 class Operation(Completion[Any]):

@@ -144,7 +144,7 @@ class Facade(Process):
         elif operation.kind is COMPARE_AND_SWAP:
             expected, new = operation.argument
             if instead := self.writes(operation.memory, operation.region, operation.register, new):
-                operation.argument = expected, self._as_read(operation.region, new, instead[0])
+                operation.argument = expected, instead[0]
             else:
                 # Protocols that swap often wait for every memory, so without a response the attack would end here.
                 operation.kind, operation.argument = READ, None
@@ -160,20 +160,13 @@ class Facade(Process):
         first = operation.register
         for register, value in enumerate(operation.argument, operation.register):
             if instead := self.writes(memory, region, register, value):
-                runs.setdefault(first, []).append(self._as_read(region, value, instead[0]))
+                runs.setdefault(first, []).append(instead[0])
             else:
                 first = register + 1
         last = operation  # if every value is dropped, this is never issued, like a dropped write
         for first, values in runs.items():
             last = self._forward(Operation(self, WRITE_RANGE, memory, region, first, tuple(values), operation.task))
         return last
-
-    def _as_read(self, region: str, honest: Any, instead: Any) -> Any:
-        """Return what a reader decodes from a replaced value: None if it does not have the region's type.
-
-        The simulator does this itself for a plain write, but stores the values of swaps and ranges as they are.
-        """
-        return honest if instead is honest else self.regions[region].value_of(self.regions[region].encode(instead))
 
     def _forward(self, operation: Operation) -> Operation:
         operation.process = self.real

@@ -37,10 +37,14 @@ BEHAVIOURS: dict[str, type[Behaviour]] = {
 `Twins` is not in `SEARCHED_BEHAVIOURS`, because only the explorer's view-by-view search tries it.
 """
 
-RENAMED_BEHAVIOURS = {"mutate": "add-mutated", "equivocate": "equivocate-in-bits"}
-"""The names whose meaning has changed, each mapped to the current name of the behaviour that it used to mean.
+_UP_TO_0_4 = {behaviour.name: reference for reference, behaviour in EARLIER_BEHAVIOURS.items()}
+RENAMED_BEHAVIOURS = (
+    _UP_TO_0_4 | {"mutate": _UP_TO_0_4["add-mutated"], "equivocate": _UP_TO_0_4["equivocate-in-bits"]},
+    _UP_TO_0_4,
+)
+"""For each earlier period, the names whose meaning has changed since, mapped to the behaviours that they meant.
 
-Replay files written by those earlier versions need this mapping.
+Replay files written in those periods need these mappings.
 """
 
 

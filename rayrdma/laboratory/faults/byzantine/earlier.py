@@ -1,6 +1,7 @@
 """The generic behaviours as they were up to release 0.4.0, which the replay files of those releases need.
 
-Their facades let swaps, range writes and `Process.write_all` pass unchanged, and never reported a deposed leader.
+Their facades let swaps, range writes and `Process.write_all` pass unchanged, and never reported a deposed leader. The
+simulator did not decode the values that they swapped.
 """
 
 from __future__ import annotations
@@ -37,6 +38,7 @@ class _EarlierBehaviour(Behaviour):
     def act(self, facade: Facade, value: Value) -> None:
         # Each behaviour creates facades of its own class, so the earlier methods can be mixed in only now.
         facade.__class__ = type(type(facade).__name__, (_EarlierFacade, type(facade)), {})
+        vars(self.process)["skips_decoding"] = True
         super().act(facade, value)
 
 

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import hashlib
+from pathlib import Path
 
 import pytest
 
-from rayrdma import Byzantine, Experiment, RunConfig
+from rayrdma import Byzantine, Experiment, RunConfig, replay
 from rayrdma.laboratory.simulator.engine import create_kernel, make_schedule
 from rayrdma.laboratory.simulator.kernel import Kernel
 from rayrdma.model.trace import encode_trace
@@ -34,3 +35,11 @@ def digest(behaviour: str) -> str:
 @pytest.mark.parametrize("name", RECORDED)
 def test_only_the_earlier_behaviour_leaves_swaps_alone(name):
     assert digest(f"{name}@0.4.0") == RECORDED[name] != digest(name)
+
+
+@pytest.mark.parametrize("behaviour", ["equivocate", "equivocate@0.4.0", "mutate", "mutate@0.4.0"])
+def test_a_replay_finds_the_meaning_of_a_name(behaviour, tmp_path):
+    result = Experiment("hybrid-ben-or", faults=[Byzantine(0, behaviour)], run=RunConfig(storage=tmp_path)).run()
+    file = Path(result.folder) / "replay.json"
+    assert "@" not in file.read_text()
+    assert replay(file).decisions == result.decisions

@@ -12,7 +12,7 @@ from typing import Any
 
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.laboratory.simulator.keys import identities
-from rayrdma.model.operations import COMPARE_AND_SWAP, WRITE, Operation
+from rayrdma.model.operations import Operation, map_stored_values
 from rayrdma.model.process import Process
 from rayrdma.model.protocol import read_message
 from rayrdma.model.regions import ENCODE, Record, Region
@@ -142,12 +142,12 @@ class LocalProcess(Process):
 
     def _issue(self, operation: Operation) -> None:
         region = self.regions[operation.region]
-        if operation.kind is WRITE:
-            data = region.encode(operation.argument)
-            if self.byzantine:
-                operation.argument = region.value_of(data)
-        elif operation.kind is COMPARE_AND_SWAP:
-            region.encode(operation.argument[1])
+
+        def as_stored(value: Any) -> Any:
+            data = region.encode(value)
+            return region.value_of(data) if self.byzantine else value
+
+        operation.argument = map_stored_values(operation.kind, operation.argument, as_stored)
         self.issued.append(operation)
 
     def _send(self, to: int, message: Record, depth: int) -> None:
