@@ -21,13 +21,13 @@ from rayrdma import (
     Violation,
     everyone,
 )
-from rayrdma.model.trace import TookEffect
+from rayrdma.events import TookEffect
 
 WORD = "word"
 
 
 def first_swap_decides(observation: Observation) -> Violation | None:
-    """Check that every decision is the value of the first swap. The simulator calls this after every run."""
+    """Check that every decision is the value of the first swap. Both engines call this after every round."""
     swaps = [event for event in observation.trace or () if isinstance(event, TookEffect)]
     for decided in observation.decisions:
         _, first = swaps[0].argument

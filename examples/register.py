@@ -8,10 +8,10 @@ command turns the write-back off, and finds a schedule in which a later read ret
 """
 
 from rayrdma import Observation, Process, Protocol, Record, Value, Violation, majority
+from rayrdma.events import Noted
 from rayrdma.laboratory.checks.history import History
 from rayrdma.laboratory.checks.linearizability import check_linearizability
 from rayrdma.laboratory.checks.specifications import Register
-from rayrdma.model.trace import Noted
 
 
 class Ask(Record, frozen=True):

@@ -41,8 +41,11 @@ if TYPE_CHECKING:
     from rayrdma.actors.replicated.primitives.group import Group, Membership
     from rayrdma.actors.replicated.primitives.locks import Election, Lock, Semaphore
     from rayrdma.actors.replicated.primitives.queues import Queue
+    from rayrdma.clusters.fault_tolerance import FaultTolerance, fault_tolerance
     from rayrdma.clusters.topology import Topology, make_topology
     from rayrdma.laboratory.checks.observation import Check, Observation, Violation
+    from rayrdma.laboratory.checks.problems import atomic_commit, k_set_agreement, reliable_broadcast
+    from rayrdma.laboratory.checks.sometimes import sometimes
     from rayrdma.laboratory.experiment import Experiment, RunConfig, ScalingConfig, replay
     from rayrdma.laboratory.faults.behaviour import Behaviour, Facade
     from rayrdma.laboratory.faults.plan import (
@@ -57,7 +60,9 @@ if TYPE_CHECKING:
         Pause,
         Restart,
     )
-    from rayrdma.laboratory.results.result import Result, Round
+    from rayrdma.laboratory.results.result import CheckResult, Result, Round
+    from rayrdma.laboratory.studies.exploration.api import explore
+    from rayrdma.laboratory.studies.exploration.exploration import Exploration
     from rayrdma.model.errors import EnvironmentProblem, ProtocolError, RayrdmaError, UsageError
     from rayrdma.model.outcomes import ACK, NAK
     from rayrdma.model.permissions import Permission, everyone, exclusive_write_to_caller, exclusive_writer, static
@@ -91,6 +96,11 @@ _MODULES = {
     "actors.replicated.api.steps": "Step step",
     "actors.replicated.api.config": "init",
     "laboratory.checks.observation": "Check Observation Violation",
+    "laboratory.checks.problems": "atomic_commit k_set_agreement reliable_broadcast",
+    "laboratory.checks.sometimes": "sometimes",
+    "laboratory.studies.exploration.api": "explore",
+    "laboratory.studies.exploration.exploration": "Exploration",
+    "clusters.fault_tolerance": "FaultTolerance fault_tolerance",
     "clusters.topology": "Topology make_topology",
     "laboratory.experiment": "Experiment RunConfig ScalingConfig replay",
     "laboratory.faults.behaviour": "Behaviour Facade",
@@ -106,7 +116,7 @@ _MODULES = {
     "model.regions": "Record Region Value",
     "model.signatures": "Signed",
     "actors.replicated.api.context": "now random",
-    "laboratory.results.result": "Result Round",
+    "laboratory.results.result": "CheckResult Result Round",
 }
 _MODULE = {name: module for module, names in _MODULES.items() for name in names.split()}
 
@@ -201,6 +211,15 @@ __all__ = [
     "TaskStatus",
     "together",
     "transaction",
+    "CheckResult",
+    "Exploration",
+    "FaultTolerance",
+    "atomic_commit",
+    "explore",
+    "fault_tolerance",
+    "k_set_agreement",
+    "reliable_broadcast",
+    "sometimes",
 ]
 
 

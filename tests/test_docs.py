@@ -32,6 +32,7 @@ TEXT = "\n".join(text for name, text in PAGES.items() if re.fullmatch(r"laborato
 """The laboratory's pages apart from the tutorial and from nodes.md, whose commands depend on each other."""
 CODE = re.findall(r"```python\n(.*?)```", TEXT + PAGES["guides/primitives.md"], re.DOTALL)
 ON_RAY = "import ray\n"
+LIVE_EXPERIMENT = 'engine="ray"'
 COMMANDS = [
     line[2:].partition("#")[0].strip()
     for block in re.findall(r"```console\n(.*?)```", TEXT, re.DOTALL)
@@ -103,8 +104,18 @@ def test_python_answers_as_the_page_says(on_ray: str, page: str) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.live
+def test_the_live_experiment_passes_its_own_assertions(on_ray: str, tmp_path: Path) -> None:
+    (code,) = (code for code in CODE if LIVE_EXPERIMENT in code)
+    ran = subprocess.run([sys.executable, "-c", code], cwd=tmp_path, env=environment(), capture_output=True, text=True)
+    assert ran.returncode == 0, ran.stderr
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(
-    "code", [code for code in CODE if ON_RAY not in code], ids=lambda code: code.strip().splitlines()[0]
+    "code",
+    [code for code in CODE if ON_RAY not in code and LIVE_EXPERIMENT not in code],
+    ids=lambda code: code.strip().splitlines()[0],
 )
 def test_the_code_runs(code: str, capsys: pytest.CaptureFixture[str]) -> None:
     names: dict[str, object] = {"__name__": "page"}

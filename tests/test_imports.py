@@ -26,7 +26,7 @@ FRAMEWORK = (
 )
 LAYERS: tuple[tuple[str, ...], ...] = (
     ("model", "version", "legacy", "linux_constants", "process_state", "steady_clock"),
-    ("installed", "terminal", "text_files"),
+    ("events", "installed", "terminal", "text_files"),
     *((f"replication/{package}",) for package in REPLICATION),
     ("protocols",),
     ("transports", "storage", "clusters"),

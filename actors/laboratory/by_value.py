@@ -3,6 +3,8 @@
 cloudpickle does this for plain classes. A msgspec Struct would arrive without its fields, because they are fixed when
 the class is created, so this module rebuilds each Struct from its fields on the receiving side. Only the driver's own
 classes are sent this way. Messages between peers are decoded by their declared type and never unpickled.
+
+A class that returns, as the type of a noted or decided value, is replaced by the driver's original.
 """
 
 from __future__ import annotations
@@ -11,10 +13,11 @@ import inspect
 import io
 import pickle
 import sys
-from collections.abc import Collection, Container
+from collections.abc import Collection, Container, Mapping
 from functools import lru_cache
 from types import ModuleType
 from typing import Any
+from weakref import WeakKeyDictionary, WeakValueDictionary
 
 import cloudpickle
 import msgspec
@@ -25,6 +28,10 @@ from rayrdma.model.protocol import Protocol
 from rayrdma.replication.serde.file_names import keep_file_names
 
 keep_file_names()
+
+_CLASS_OF: WeakValueDictionary[int, type] = WeakValueDictionary()
+_TOKEN_OF: WeakKeyDictionary[type, int] = WeakKeyDictionary()
+"""The classes that this process has sent or received. A class's token is its ``id`` in the driver."""
 
 
 def dump(sent: object, classes: Collection[type[Protocol] | type[Behaviour]]) -> bytes:
@@ -40,7 +47,11 @@ def dump(sent: object, classes: Collection[type[Protocol] | type[Behaviour]]) ->
         cloudpickle.register_pickle_by_value(module)
     try:
         file = io.BytesIO()
-        _ClassPickler(file, {each.__module__ for each in classes} | {module.__name__ for module in own}).dump(sent)
+        pickler = _ClassPickler(file, {each.__module__ for each in classes} | {module.__name__ for module in own})
+        pickler.dump(sent)
+        tokens = {id(each): each for each in (*classes, *pickler.classes)}
+        pickler.dump(tokens)
+        _remember(tokens)
         return file.getvalue()
     except (TypeError, ValueError, pickle.PicklingError, RecursionError) as error:
         names = " or ".join(repr(each.name) for each in classes)
@@ -78,17 +89,51 @@ def load(data: bytes) -> Any:
 
     Recent results are cached, so equal bytes give the same classes.
     """
-    return cloudpickle.loads(data)
+    unpickler = pickle.Unpickler(io.BytesIO(data))
+    sent = unpickler.load()
+    _remember(unpickler.load())
+    return sent
+
+
+def _remember(tokens: Mapping[int, type]) -> None:
+    for token, each in tokens.items():
+        _CLASS_OF.setdefault(token, each)  # the driver keeps its original if it loads a copy
+        _TOKEN_OF[each] = token
+
+
+def dump_result(result: object) -> bytes:
+    """Pickle a value for a process that has the classes of the same `dump`."""
+    file = io.BytesIO()
+    _ResultPickler(file).dump(result)
+    return file.getvalue()
+
+
+def load_result(data: bytes) -> Any:
+    """Unpickle the result of `dump_result`."""
+    return pickle.loads(data)
+
+
+def _class_of(token: int) -> type:
+    return _CLASS_OF[token]
+
+
+class _ResultPickler(cloudpickle.Pickler):  # type: ignore[misc]
+    def reducer_override(self, obj: Any) -> Any:
+        if isinstance(obj, type) and obj in _TOKEN_OF:
+            return _class_of, (_TOKEN_OF[obj],)
+        return super().reducer_override(obj)
 
 
 class _ClassPickler(cloudpickle.Pickler):  # type: ignore[misc]
     def __init__(self, file: io.BytesIO, own: Container[str]) -> None:
         super().__init__(file)
         self._own = own
+        self.classes: list[type] = []
 
     def reducer_override(self, obj: Any) -> Any:
         """Pickle a Struct of the user's modules as a recipe to rebuild it. Leave everything else to cloudpickle."""
         if isinstance(obj, type) and obj.__module__ in self._own and obj.__module__.partition(".")[0] != "rayrdma":
+            self.classes.append(obj)
             if _CACHE in vars(obj):
                 type.__delattr__(obj, _CACHE)
             if issubclass(obj, msgspec.Struct):

@@ -24,7 +24,8 @@ from ray.exceptions import GetTimeoutError, RayActorError, RayError, RayTaskErro
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from rayrdma.actors.laboratory.coordinator_actor import CoordinatorActor
-from rayrdma.actors.laboratory.wiring import InstanceReport, Wiring, observe
+from rayrdma.actors.laboratory.observing import RoundRecord, observe
+from rayrdma.actors.laboratory.wiring import InstanceReport, Wiring
 from rayrdma.actors.ray_support.cluster import ray_lost_error, ray_session
 from rayrdma.actors.ray_support.nodes import explain_lost_nodes, first_nodes
 from rayrdma.clusters.needs import Needs
@@ -142,14 +143,17 @@ class Coordinator:
         Raises:
             ProtocolError: the protocol's code raised an exception.
         """
-        return observe(self._scenario, self.reports(instance))
+        return observe(self._scenario, self._record(instance))
 
     def reports(self, instance: int) -> list[InstanceReport]:
-        """Run one instance as `run_round` does, but return each process's report instead of the combined outcome."""
+        """Run one instance as `run_round` does, but return the survivors' reports instead of the combined outcome."""
+        return [report for report in self._record(instance).reports if not report.stopped]
+
+    def _record(self, instance: int) -> RoundRecord:
         self._round = self._actor.run_round.remote(instance)
-        reports: list[InstanceReport] = _get(_follow(self._round, self._actor, self._show))
+        record: RoundRecord = _get(_follow(self._round, self._actor, self._show))
         self._round = None
-        return reports
+        return record
 
     def rounds(self) -> Iterator[Observation]:
         """Run all rounds of the scenario in order and yield the outcome of each."""

@@ -20,13 +20,14 @@ from pathlib import Path
 from typing import Any
 
 import ray
-from ray.exceptions import RayActorError
+from ray.exceptions import GetTimeoutError, RayActorError
 
 from rayrdma.actors.laboratory.injector import FaultInjector
 from rayrdma.actors.laboratory.node_monitor import NodeMonitor
-from rayrdma.actors.laboratory.participants import Participants, get_setup_results
+from rayrdma.actors.laboratory.observing import NOT_TRACED, RoundRecord
+from rayrdma.actors.laboratory.participants import Participant, Participants, get_setup_results
 from rayrdma.actors.laboratory.round_monitor import REPORT_GRACE_S, STATUS_INTERVAL_S, RoundMonitor
-from rayrdma.actors.laboratory.wiring import InstanceReport, Wiring
+from rayrdma.actors.laboratory.wiring import ActorTrace, Wiring
 from rayrdma.actors.process.sweeper import claim
 from rayrdma.actors.ray_support.cluster import Reaper
 from rayrdma.laboratory.faults.listing import list_parties
@@ -47,6 +48,7 @@ class CoordinatorHost:
         parent = SHARED_MEMORY if SHARED_MEMORY.is_dir() else Path(tempfile.gettempdir())
         directory = tempfile.mkdtemp(prefix="rayrdma-", dir=parent)
         self._reaper, self._claim = Reaper(directory), claim(Path(directory), os.getpid())
+        self._wiring = wiring
         self._scenario = wiring.scenario
         self._network = Network(self._scenario.faults)
         self._restarts = [fault for fault in self._scenario.faults if isinstance(fault, Restart)]
@@ -72,8 +74,8 @@ class CoordinatorHost:
         self._node_monitor.watch()
         return connected
 
-    def run_round(self, instance: int) -> list[InstanceReport]:
-        """Run one instance on every live process and return the reports of the processes that did not crash.
+    def run_round(self, instance: int) -> RoundRecord:
+        """Run one instance on every live process, and return what its actors have recorded.
 
         A process that has not reported by the timeout (for example after SIGSTOP) counts as undecided. Once all other
         processes are done, the coordinator does not wait for processes that are unreachable.
@@ -81,7 +83,9 @@ class CoordinatorHost:
         assert self._injector is not None
         timetable = self._injector.timetable
         self._reset_memories(instance)
+        began_s = max(0.0, timetable.elapsed_s)
         timetable.begin()
+        parties = [party for party in (*self._participants.processes, *self._participants.memories) if party.alive]
         self._round = RoundMonitor(
             self._scenario,
             instance,
@@ -93,7 +97,37 @@ class CoordinatorHost:
         reports = self._round.run()
         self._lasted_s = timetable.elapsed_s
         self._restarted |= self._round.restarted
-        return reports
+        traces, why_no_trace = self._collect_traces(parties)
+        return RoundRecord(reports, [each.effects for each in traces], self._dead_memories(began_s), why_no_trace)
+
+    def _collect_traces(self, parties: Sequence[Participant]) -> tuple[list[ActorTrace], str]:
+        """Return the traces of the actors that began the round, or else the reason why the round has no trace."""
+        assert self._round is not None
+        if not self._wiring.is_traced:
+            return [], NOT_TRACED
+        if self._participants.uses_verbs:
+            return [], "over verbs, the order of the operations on a memory is unknown; use another --transport"
+        lost = "an actor was lost or did not answer, and its events are missing"
+        silent = {*self._participants.processes} - {*self._round.reporters}
+        if any(party in silent or self._node_monitor.is_unreachable(party.node) for party in parties):
+            return [], lost
+        try:
+            calls = [party.actor.traced.remote() for party in parties]
+            traces = ray.get(calls, timeout=self._scenario.timeout + REPORT_GRACE_S)
+        except (RayActorError, GetTimeoutError):
+            return [], lost
+        self._participants.dead_memories.update(memory for each in traces for memory in each.crashed_memories)
+        if sum(each.events for each in traces) > self._wiring.trace_limit:
+            return [], f"the trace has more than {self._wiring.trace_limit:,} events; raise --max-events"
+        return traces, ""
+
+    def _dead_memories(self, began_s: float) -> dict[int, float]:
+        """Return each crashed memory, with the planned time of its crash within the round, or else 0."""
+        dead = dict.fromkeys(self._participants.dead_memories.copy(), 0.0)
+        for fault in self._scenario.faults if dead else ():
+            if isinstance(fault, Crash) and fault.memory in dead and not isinstance(fault.at, After):
+                dead[fault.memory] = max(0.0, fault.at - began_s)
+        return dead
 
     def activity(self) -> tuple[str, int, int]:
         """Return what the run is doing, how many parts of that are done, and how many there are."""

@@ -13,6 +13,7 @@ import shutil
 import tempfile
 import threading
 import time
+from dataclasses import replace
 from pathlib import Path
 
 from rayrdma.actors.laboratory.host.process_group import ProcessGroup
@@ -58,6 +59,7 @@ class GroupRun:
         """
         deadline = time.monotonic() + timeout
         wiring = Wiring.of(Scenario(self._protocol, (value,) * self._n, self._memories), str(self._folder))
+        wiring = replace(wiring, trace_limit=0)  # a member sees too little of a run to check it
         self._create_memories(wiring)
         if not self._publish("began", b""):
             return self._await_published_decision(deadline)

@@ -18,7 +18,7 @@ from rayrdma.laboratory.faults.plan import After, Crash, Fault, Pause
 class FaultInjector:
     """Kills and stops the actors of a run at the planned times, and crashes its memories.
 
-    A party counts its own operations, and an actor with several processes stops them itself: see
+    A party counts its own operations, and an actor with several processes or a trace stops them itself: see
     `rayrdma.actors.laboratory.host.faults`.
 
     Attributes:
@@ -46,7 +46,8 @@ class FaultInjector:
 
     def _pauses(self) -> Iterator[TimedAction]:
         for fault in self._faults:
-            if isinstance(fault, Pause) and len((party := self._participants.process(fault.process)).members) == 1:
+            if isinstance(fault, Pause) and self._participants.gets_signals(fault.process):
+                party = self._participants.process(fault.process)
                 yield fault.at, partial(self._participants.signal, party, signal.SIGSTOP)
                 yield fault.until, partial(self._participants.signal, party, signal.SIGCONT)
 

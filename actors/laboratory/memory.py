@@ -22,7 +22,8 @@ from rayrdma.actors.laboratory.devices import shared_device
 from rayrdma.actors.laboratory.memory_layout import MemoryLayout
 from rayrdma.actors.laboratory.open_files import reserve_files
 from rayrdma.actors.laboratory.participant_actor import ParticipantHost
-from rayrdma.actors.laboratory.wiring import Wiring
+from rayrdma.actors.laboratory.tracing.effects import EffectLog, NumberedProxy
+from rayrdma.actors.laboratory.wiring import ActorTrace, Wiring
 from rayrdma.actors.process.live_process import CrashCountdown, kill_this_process
 from rayrdma.actors.replicated.common import background_failures
 from rayrdma.laboratory.faults.plan import After, Crash
@@ -75,8 +76,10 @@ class MemoryHost(ParticipantHost):
         self._numbers = numbers
         self._segments: dict[int, Segment] = {}
         self._crashed: set[int] = set()
+        self._effects = EffectLog(tempfile.TemporaryFile()) if wiring.is_traced else None  # noqa: SIM115
+        gets_signals = wiring.gets_signals(numbers)
         self._crash_countdowns = {
-            number: CrashCountdown(None, partial(self.crash, [number]) if len(numbers) > 1 else kill_this_process)
+            number: CrashCountdown(None, kill_this_process if gets_signals else partial(self.crash, [number]))
             for number in numbers
         }
         for fault in wiring.scenario.faults:
@@ -161,6 +164,8 @@ class MemoryHost(ParticipantHost):
 
     def reset(self, instance: int) -> None:
         """Clear the protocol's regions for a new instance. Operations of older instances no longer take effect."""
+        if self._effects is not None:
+            self._effects.start(instance)
         for segment in self._segments.values():
             segment.reset(instance)
         for memory in self._registered.values():
@@ -186,6 +191,12 @@ class MemoryHost(ParticipantHost):
         """Return the memories that have crashed within this actor."""
         return self._crashed.copy()
 
+    def traced(self) -> ActorTrace:
+        """Return what a traced round has recorded here."""
+        assert self._effects is not None
+        with self._operation_lock:  # an operation may be about to crash its memory
+            return ActorTrace(self._effects.entries(), crashed_memories=self.crashed())
+
     def accept(self, host: int, requests: Any, reader: Any, node: str) -> Any:
         """Serve one host's requests from the channel ``requests``, and return the channel for the replies."""
         replies = make_channel(reader, node, max_batch_bytes(self._layout.declared))
@@ -202,7 +213,9 @@ class MemoryHost(ParticipantHost):
         regions = self._raw_regions(number)
         if number in self._registered:
             return self._relay(number, process, regions)
-        connection = ShmConnection(self._segments[number], regions, self._layout.rank(process, number), 0)
+        connection: Any = ShmConnection(self._segments[number], regions, self._layout.rank(process, number), 0)
+        if self._effects is not None:
+            connection = NumberedProxy(connection, self._effects, number, process, self._layout.declared)
         return CountedService(connection, regions, self._crash_countdowns[number], self._operation_lock)
 
     def _relay(self, number: int, process: int, regions: list[Region]) -> MemoryService:
@@ -234,6 +247,8 @@ class MemoryHost(ParticipantHost):
             memory.close()
         for segment in self._segments.values():
             segment.close()
+        if self._effects is not None:
+            self._effects.close()
 
 
 MemoryActor = ray.remote(num_cpus=0, max_restarts=0, max_task_retries=0, max_concurrency=8)(MemoryHost)

@@ -22,7 +22,12 @@ class ActorLocation(Protocol):
 
 
 def choose_memory_transport(
-    wanted: str, memory: ActorLocation, processes: Sequence[ActorLocation], host: str, counts: bool
+    wanted: str,
+    memory: ActorLocation,
+    processes: Sequence[ActorLocation],
+    host: str,
+    counts: bool,
+    is_checked: bool = False,
 ) -> str:
     """Return the transport to use for a memory, and check that the cluster supports it.
 
@@ -35,6 +40,7 @@ def choose_memory_transport(
         processes: the locations of the process actors.
         host: the identity of the coordinator's host.
         counts: whether the memory must count its operations, because it is planned to crash at one of them.
+        is_checked: whether the protocol's own checks need a trace. "auto" then avoids verbs, which cannot give one.
     Raises:
         EnvironmentProblem: verbs was requested, but an actor's host has no RDMA device.
         UsageError: shm was requested across hosts, or the transport cannot count operations.
@@ -42,7 +48,7 @@ def choose_memory_transport(
     same_host = all(other.host == host for other in (memory, *processes))
     carrier = wanted
     if wanted == "auto":
-        devices = not memory.no_device and not all(other.no_device for other in processes)
+        devices = not (is_checked or memory.no_device) and not all(other.no_device for other in processes)
         carrier = "verbs" if devices else "shm" if same_host and SHARED_MEMORY.is_dir() else "ray-channel"
     if carrier == "shm" and not same_host:
         raise UsageError("the shm transport needs all actors on one host; use --transport auto or ray-channel")

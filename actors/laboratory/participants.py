@@ -26,6 +26,7 @@ from rayrdma.actors.laboratory.participant_actor import host_identity
 from rayrdma.actors.laboratory.process import ProcessActor
 from rayrdma.actors.laboratory.wiring import MemoryAddress, Wiring
 from rayrdma.clusters.placement import Group
+from rayrdma.laboratory.checks.registry import demands_trace
 from rayrdma.laboratory.faults.plan import After, Crash
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.transports.multiplex import max_batch_bytes
@@ -83,6 +84,7 @@ class Participants:
         self._layout = MemoryLayout(self._scenario)
         self._by_process: dict[int, Participant] = {}
         self._by_memory: dict[int, Participant] = {}
+        self.uses_verbs = False
         self.activity = "starting actors", 0, 1
         self._lock = threading.Lock()
         self._closed = False
@@ -169,6 +171,7 @@ class Participants:
         """Choose a transport for each memory actor, open its memories, and return their addresses."""
         carriers = {party: self._choose_transport(party) for party in self.memories}
         self._check_object_store_capacity(carriers)
+        self.uses_verbs = "verbs" in carriers.values()
         shared = [memory for party, carrier in carriers.items() if carrier == "shm" for memory in party.members]
         reserve_files(len(shared))
         host_of = {process: party.id for process, party in self._by_process.items()}
@@ -185,7 +188,8 @@ class Participants:
             isinstance(fault, Crash) and isinstance(fault.at, After) and fault.memory in party.members
             for fault in self._scenario.faults
         )
-        return choose_memory_transport(self._scenario.transport, party, self.processes, self._host, counts)
+        is_checked = demands_trace(self._scenario.protocol)
+        return choose_memory_transport(self._scenario.transport, party, self.processes, self._host, counts, is_checked)
 
     def _check_object_store_capacity(self, carriers: Mapping[Participant, str]) -> None:
         """Raise `EnvironmentProblem` if the run's Ray channels would not fit into Ray's object store.
@@ -214,20 +218,27 @@ class Participants:
     # Crashes and shutdown
 
     def crash_processes(self, party: Participant, numbers: Collection[int]) -> None:
-        """Record the planned crash of some processes, which their actor stops itself. Kill it if it has no others."""
+        """Record the planned crash of some processes, which their actor stops itself. Kill it if it is not needed."""
         self.dead_processes.update(numbers)
-        if len(numbers) == len(party.members):
+        if self._may_kill(party, numbers):
             self._kill(party)
 
     def crash_memories(self, party: Participant, numbers: Collection[int]) -> None:
-        """Crash some memories of an actor, so that they never respond again. Kill it if it has no others."""
+        """Crash some memories of an actor, so that they never respond again. Kill it if it is not needed."""
         for number in numbers:
             self._mark_crashed(number)
-        if len(numbers) == len(party.members):
+        if self._may_kill(party, numbers):
             self._kill(party)
         elif party.id not in self._segments and party.alive:
             with contextlib.suppress(RayActorError, GetTimeoutError):  # a lost actor must not hold up later faults
                 ray.get(party.actor.crash.remote(numbers), timeout=CRASH_TIMEOUT_S)
+
+    def _may_kill(self, party: Participant, crashing: Collection[int]) -> bool:
+        return len(crashing) == len(party.members) and not self._wiring.is_traced
+
+    def gets_signals(self, process: int) -> bool:
+        """Return whether a process is paused by signals, and not by its actor."""
+        return self._wiring.gets_signals(self.process(process).members)
 
     def _mark_crashed(self, number: int) -> None:
         """Record a memory's crash. Also mark its shm segment, which would stay usable without the actor."""

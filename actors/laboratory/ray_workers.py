@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import io
-import pickle
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from typing import Any
@@ -12,7 +10,7 @@ from typing import Any
 import ray
 from ray.exceptions import RayError, RayTaskError
 
-from rayrdma.actors.laboratory.by_value import dump, load
+from rayrdma.actors.laboratory.by_value import dump, dump_result, load, load_result
 from rayrdma.actors.ray_support.cluster import ray_lost_error, ray_session
 from rayrdma.model.errors import RayrdmaError
 from rayrdma.model.protocol import Protocol
@@ -27,13 +25,13 @@ class RayWorkers:
 
     def __init__(self, count: int) -> None:
         self.count = count
-        self._in_flight: dict[Future[Any], tuple[ray.ObjectRef, type[Protocol]]] = {}
+        self._in_flight: dict[Future[Any], ray.ObjectRef] = {}
 
     def begin(self, call: Callable[..., Any], protocol: type[Protocol], *arguments: Any) -> Future[Any]:
         """Submit ``call(protocol, *arguments)`` as a Ray task. A user-defined protocol class is pickled by value."""
         reference = _task.remote(call, dump(protocol, [protocol]), arguments)
         future: Future[Any] = reference.future()
-        self._in_flight[future] = reference, protocol
+        self._in_flight[future] = reference
         return future
 
     def result(self, begun: Future[Any]) -> Any:
@@ -45,7 +43,7 @@ class RayWorkers:
             RayrdmaError: the task raised this error.
             EnvironmentProblem: Ray lost the task and all of its retries.
         """
-        _, protocol = self._in_flight.pop(begun)
+        del self._in_flight[begun]
         try:
             data = begun.result()
         except RayTaskError as error:
@@ -54,11 +52,11 @@ class RayWorkers:
             raise  # a bug in the explorer itself: keep the traceback
         except RayError as error:
             raise ray_lost_error("a part of the search", error) from error
-        return _CaseUnpickler(io.BytesIO(data), protocol).load()
+        return load_result(data)
 
     def close(self) -> None:
         """Cancel the tasks that are still in flight."""
-        for reference, _ in self._in_flight.values():
+        for reference in self._in_flight.values():
             with contextlib.suppress(RayError):
                 ray.cancel(reference)
 
@@ -83,33 +81,7 @@ def workers_on_ray(count: int | None, address: str | None) -> Iterator[RayWorker
 
 def _run(call: Callable[..., Any], sent: bytes, arguments: tuple[Any, ...]) -> bytes:
     """Load the pickled protocol ``sent``, run ``call`` on it, and return the pickled result. Runs in a Ray worker."""
-    protocol = load(sent)
-    file = io.BytesIO()
-    _CasePickler(file, protocol).dump(call(protocol, *arguments))
-    return file.getvalue()
+    return dump_result(call(load(sent), *arguments))
 
 
 _task = ray.remote(num_cpus=1)(_run)
-
-
-class _CasePickler(pickle.Pickler):
-    """A pickler that replaces the protocol class by a placeholder, which the driver resolves to its own class.
-
-    If the class were sent back by value, it would be unpickled as a different class.
-    """
-
-    def __init__(self, file: io.BytesIO, protocol: type[Protocol]) -> None:
-        super().__init__(file)
-        self._protocol = protocol
-
-    def persistent_id(self, obj: Any) -> str | None:
-        return "protocol" if obj is self._protocol else None
-
-
-class _CaseUnpickler(pickle.Unpickler):
-    def __init__(self, file: io.BytesIO, protocol: type[Protocol]) -> None:
-        super().__init__(file)
-        self._protocol = protocol
-
-    def persistent_load(self, _: Any) -> type[Protocol]:
-        return self._protocol

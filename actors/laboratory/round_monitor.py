@@ -57,6 +57,7 @@ class RoundMonitor:
     Attributes:
         settled: the correct processes that are known to have decided, or to have no work left.
         restarted: the restarts that have been reported.
+        reporters: the actors that have delivered their reports.
     """
 
     def __init__(
@@ -82,9 +83,10 @@ class RoundMonitor:
         self._last_delivery_at = 0.0
         self.settled: set[int] = set()
         self.restarted: set[Restart] = set()
+        self.reporters: list[Participant] = []
 
     def run(self) -> list[InstanceReport]:
-        """Run the round, and return the reports of the processes that did not crash.
+        """Run the round, and return the reports of the processes whose actors have survived.
 
         Raises:
             NotGivingWay: the code of one process has held up the others of its actor.
@@ -103,10 +105,9 @@ class RoundMonitor:
             self._reports += self._timeout_reports(host)
         return [
             replace(report, absent="was cut off")
-            if report.process in (cut_off or ()) and not report.settled
+            if report.process in (cut_off or ()) and not (report.settled or report.stopped)
             else report
             for report in sorted(self._reports, key=lambda report: report.process)
-            if not report.stopped
         ]
 
     @property
@@ -117,7 +118,8 @@ class RoundMonitor:
     @property
     def had_slow_actor(self) -> bool:
         """Whether a correct process was still waiting for its actor at the round's timeout."""
-        correct = (each for each in self._reports if not (each.process in self._byzantine or each.absent))
+        present = (each for each in self._reports if not (each.absent or each.stopped))
+        correct = (each for each in present if each.process not in self._byzantine)
         return any(each.waiting_for in (FIRST_TURN, ACTORS_ANSWER) for each in correct)
 
     def _start(self) -> None:
@@ -166,6 +168,7 @@ class RoundMonitor:
     def _on_reports(self, host: RunningHost, reports: list[InstanceReport]) -> None:
         del self._hosts[host.party.id]
         self._reports += reports
+        self.reporters.append(host.party)
         self.settled |= {each.process for each in reports if each.settled and not each.stopped} - self._byzantine
         self._participants.dead_processes.update(each.process for each in reports if each.stopped)
         self.restarted.update(fault for each in reports for fault in each.restarted)

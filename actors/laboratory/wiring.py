@@ -6,16 +6,16 @@ protocol, and each *round* of a run executes one instance.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from rayrdma.actors.laboratory.by_value import dump, load
-from rayrdma.laboratory.checks.observation import Observation
+from rayrdma.actors.laboratory.by_value import dump, dump_result, load, load_result
+from rayrdma.laboratory.checks.registry import demands_trace
 from rayrdma.laboratory.faults.plan import Restart
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.regions import Value
-from rayrdma.model.trace import Decided, Event
+from rayrdma.model.trace import Decided
 
 MESSAGES, BEATS = "messages", "beats"
 FIRST_TURN, ACTORS_ANSWER = "its first turn", "its actor to answer"
@@ -31,16 +31,25 @@ class Wiring:
         folder: the run's private directory for sockets and, during setup, segment files. The path is the same on every
             host.
         tcp: whether messages use TCP, because the actors are on several hosts.
+        trace_limit: the number of events that a round may record, or 0 if the run is not traced.
     """
 
     sent: bytes
     folder: str = ""
     tcp: bool = False
+    trace_limit: int = 0
 
     @classmethod
     def of(cls, scenario: Scenario, folder: str = "") -> Wiring:
         """Return the configuration for a run of ``scenario``."""
-        return cls(dump(scenario, (scenario.protocol, *scenario.byzantine().values())), folder)
+        sent = dump(scenario, (scenario.protocol, *scenario.byzantine().values()))
+        is_traced = scenario.trace or demands_trace(scenario.protocol)
+        return cls(sent, folder, trace_limit=scenario.event_limit if is_traced else 0)
+
+    @property
+    def is_traced(self) -> bool:
+        """Whether the run records its events, for a diagram or for the protocol's own checks."""
+        return self.trace_limit > 0
 
     @property
     def scenario(self) -> Scenario:
@@ -56,6 +65,15 @@ class Wiring:
     def inbox_endpoint(self, host: int, purpose: str, address: str) -> str:
         """Return the ZeroMQ endpoint of one of a host's inboxes. The IP ``address`` is used only over TCP."""
         return f"tcp://{address}:*" if self.tcp else f"ipc://{self.folder}/{purpose}-{host}"
+
+    def gets_signals(self, members: Sequence[int]) -> bool:
+        """Return whether a fault of one member may kill or stop its whole actor, which harms no other and no trace."""
+        return len(members) == 1 and not self.is_traced
+
+    @property
+    def effect_counter_path(self) -> str:
+        """The file with which the actors of a traced run number their operations on shared memory."""
+        return f"{self.folder}/effects"
 
     def segment_path(self, memory: int) -> str:
         """Return the file of a memory that uses the shm transport."""
@@ -127,6 +145,21 @@ class HostStatus:
 
 
 @dataclass(frozen=True)
+class ActorTrace:
+    """An actor's part of a traced round.
+
+    Attributes:
+        effects: the entries of its `EffectLog`.
+        events: the size of its processes' traces, in events.
+        crashed_memories: those of its memories that have crashed.
+    """
+
+    effects: Sequence[int]
+    events: int = 0
+    crashed_memories: Collection[int] = ()
+
+
+@dataclass(frozen=True)
 class InstanceReport:
     """The outcome of one protocol instance at one process.
 
@@ -134,6 +167,7 @@ class InstanceReport:
         seconds: the time from the process's start of the protocol to its decision.
         order: the key that sorts this decision among the others. On one host it is the seconds since the round started.
             Several hosts share no clock, so there it is the number of delays before the decision.
+        events: the process's recorded events, packed by `dump_result`, or None if it records none.
         signatures: the number of signatures that the process created, and the number that it verified.
         refusals: the number of times that the process rejected another process's claim as invalid.
         refused_by_devices: the number of its operations that the memories' RDMA devices rejected.
@@ -153,7 +187,7 @@ class InstanceReport:
     order: float
     stopped: bool
     waiting_for: str
-    trace: list[Event] | None
+    events: bytes | None
     signatures: tuple[int, int] = (0, 0)
     refusals: int = 0
     refused_by_devices: int = 0
@@ -173,40 +207,10 @@ class InstanceReport:
         what = ACTORS_ANSWER if place is None else f"its own code to return ({place})"
         return cls(process, False, None, 0, 0.0, 0.0, False, what, None, absent=absent)
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        # A decided value may be of the user's own class, which Ray cannot pickle.
+        return _load_report, (dump_result([*vars(self).values()]),)
 
-def observe(scenario: Scenario, reports: Sequence[InstanceReport]) -> Observation:
-    """Combine the processes' reports on one instance into the `Observation` that the checks examine."""
-    byzantine = scenario.byzantine()
-    correct = [report for report in reports if report.process not in byzantine]
-    decisions = [
-        Decided(report.seconds, report.process, report.value, report.depth)
-        for report in sorted(correct, key=lambda report: report.order)
-        if report.decided
-    ]
-    decisions += [earlier for report in correct for earlier in report.earlier]
-    events = sorted((event for report in correct for event in report.trace or ()), key=lambda event: event.time)
-    if scenario.protocol.clients:
-        decisions = [event for event in events if isinstance(event, Decided)]
-    return Observation(
-        protocol=scenario.protocol,
-        n=scenario.n,
-        memories=scenario.memories,
-        regions=scenario.regions(),
-        inputs=scenario.inputs,
-        decisions=decisions,
-        undecided={
-            report.process: report.waiting_for
-            for report in correct
-            if not (report.settled or report.absent or report.restarted)
-        },
-        absent={report.process: report.absent for report in correct if report.absent},
-        byzantine=frozenset(byzantine),
-        signatures={report.process: report.signatures for report in correct if any(report.signatures)},
-        rounds_taken=max((report.rounds_taken for report in correct if report.decided), default=0),
-        refused_by_devices={
-            report.process: report.refused_by_devices for report in reports if report.refused_by_devices
-        },
-        log=events,
-        graph=scenario.graph,
-        live=True,
-    )
+
+def _load_report(data: bytes) -> InstanceReport:
+    return InstanceReport(*load_result(data))

@@ -212,7 +212,7 @@ class LiveProcess(Process):
         self.stopped = False
         self.decided_ns = 0
         self.started_ns = 0
-        self.log: list[Event] | None = [] if trace or protocol.clients else None
+        self.log: list[Event] | None = self._create_log() if trace or protocol.clients else None
         self.trace = self.log if trace else None
         self.observed = self.log is not None
         self._connections = connections
@@ -244,6 +244,9 @@ class LiveProcess(Process):
         self.steps_locally = protocol.steps_locally and graph is not None
         self.protocol = protocol(self)
         self._main: Task[Any] | None = None
+
+    def _create_log(self) -> list[Event]:
+        return []
 
     # The Process interface, which the protocol calls
 
@@ -377,7 +380,9 @@ class LiveProcess(Process):
 
     def _on_decide(self) -> None:
         self.decided_ns = time.perf_counter_ns()
-        if self.log is not None:
+        # After a restart, a process may repeat its decision.
+        is_new = not self.earlier or all((each.value, each.slot) != (self.decision, self.slot) for each in self.earlier)
+        if self.log is not None and is_new:
             self.log.append(Decided(self._now(), self.id, self.decision, self.decision_depth, self.slot))
 
     # The interface for the event loop that drives the process

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import csv
 import os
-import warnings
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
-from rayrdma.cli.output import warn
+from rayrdma.cli.output import warnings_as_lines
 from rayrdma.clusters.topology import TOPOLOGIES, Topology, make_topology
 from rayrdma.model.errors import UsageError
 
@@ -18,6 +17,12 @@ AsJson = Annotated[bool, typer.Option("--json", help="Print one JSON object inst
 Address = Annotated[str | None, typer.Option(help="Address of a running Ray cluster, for --engine ray.")]
 Out = Annotated[Path, typer.Option(help="Directory in which to create the run folder.")]
 Seed = Annotated[int, typer.Option(help="Seed for all random choices.")]
+MaxEvents = Annotated[
+    int | None, typer.Option(help="Number of events at which a run is cut short.", show_default="grows with the size")
+]
+TopologyName = Annotated[
+    str | None, typer.Option(help="The shared-memory graph: petersen, ring, ..., or a graph file.")
+]
 Degree = Annotated[int | None, typer.Option(help="Degree of a random-regular graph.")]
 Offsets = Annotated[str | None, typer.Option(help="Offsets of a circulant graph, such as 1,5.")]
 Sizes = Annotated[
@@ -50,9 +55,8 @@ def read_topology(
         if file is not None:
             raise UsageError(f"both {name} and --file {file} name a graph file; pass only one of them")
         name, file = "file", Path(name)
-    with warnings.catch_warnings(record=True) as caught:  # the file readers warn if a file is ambiguous
-        warnings.simplefilter("always", UserWarning)
-        topology = make_topology(
+    with warnings_as_lines():  # the file readers warn if a file is ambiguous
+        return make_topology(
             name,
             processes=processes,
             degree=degree,
@@ -62,9 +66,16 @@ def read_topology(
             columns=None if columns is None else _parse_column_names(columns),
             seed=seed,
         )
-    for warning in caught:
-        warn(str(warning.message))
-    return topology
+
+
+def optional_topology(name: str | None, processes: int | None, seed: int, **described: Any) -> Topology | None:
+    """Build the graph that ``--topology`` names, or return None without that option."""
+    if name is not None:
+        return read_topology(name, processes, seed=seed, **described)
+    for option, value in described.items():
+        if value is not None:
+            raise UsageError(f"--{option} describes a graph; select one too, as in --topology random-regular")
+    return None
 
 
 def _is_graph_path(name: str) -> bool:

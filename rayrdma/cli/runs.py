@@ -7,13 +7,12 @@ import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 
 from rayrdma.cli.output import print_command_result, progress_reporter, warn, warn_unused
 from rayrdma.clusters.placement import MAX_DEFAULT_ACTORS
-from rayrdma.clusters.topology import Topology
 from rayrdma.laboratory import experiment
 from rayrdma.laboratory.experiment import Experiment, RunConfig, ScalingConfig
 from rayrdma.laboratory.faults.listing import list_faults
@@ -34,7 +33,20 @@ from rayrdma.terminal import console
 from rayrdma.text_files import read_text
 
 from .codes import VIOLATED
-from .options import Address, AsJson, Columns, Degree, GraphFile, Offsets, Out, Seed, Sizes, read_topology
+from .options import (
+    Address,
+    AsJson,
+    Columns,
+    Degree,
+    GraphFile,
+    MaxEvents,
+    Offsets,
+    Out,
+    Seed,
+    Sizes,
+    TopologyName,
+    optional_topology,
+)
 
 TIME_UNITS_HELP = "Times are delays in the simulator, and seconds on Ray."
 
@@ -103,9 +115,8 @@ def run(
     trace: Annotated[
         bool, typer.Option("--trace", help="Draw the last round as diagram.html in the run folder.")
     ] = False,
-    topology: Annotated[
-        str | None, typer.Option(help="The shared-memory graph: petersen, ring, ..., or a graph file.")
-    ] = None,
+    max_events: MaxEvents = None,
+    topology: TopologyName = None,
     degree: Degree = None,
     offsets: Offsets = None,
     sizes: Sizes = None,
@@ -116,7 +127,7 @@ def run(
 ) -> int:
     """Run a protocol and verify the run with the protocol's checks."""
     check_size(processes or 0, memories or 0)  # before a graph of that size is built
-    graph = _optional_topology(
+    graph = optional_topology(
         topology, processes, seed, degree=degree, offsets=offsets, sizes=sizes, file=file, columns=columns
     )
     names = graph.names if graph is not None else ()
@@ -124,7 +135,7 @@ def run(
         protocol,
         inputs=None if inputs is None else read_inputs(inputs),
         scaling=ScalingConfig(processes, memories, processes_per_actor, address, graph, machines, placement),
-        run=RunConfig(engine, transport, schedule, seed, rounds, timeout, register_bytes, out, trace),
+        run=RunConfig(engine, transport, schedule, seed, rounds, timeout, register_bytes, out, trace, max_events),
         faults=[
             *parse_crash_sets(_with_numbers(crash, names), fraction),
             *parse_pauses(_with_numbers(pause, names)),
@@ -237,15 +248,6 @@ def _with_numbers(faults: str, names: Sequence[str]) -> str:
     # The longest name comes first, because a name may contain a separator, as "Lovelace, Ada" does.
     any_name = "|".join(map(re.escape, sorted(processes, key=len, reverse=True)))
     return re.sub(rf"(^|[,;|>])\s*({any_name})\s*(?=[@:,|>])", replace, faults)
-
-
-def _optional_topology(name: str | None, processes: int | None, seed: int, **described: Any) -> Topology | None:
-    if name is not None:
-        return read_topology(name, processes, seed=seed, **described)
-    for option, value in described.items():
-        if value is not None:
-            raise UsageError(f"--{option} describes a graph; select one too, as in --topology random-regular")
-    return None
 
 
 def read_inputs(text: str) -> list[str]:

@@ -12,6 +12,7 @@ import typer
 from rayrdma.cli.output import print_command_result, progress_reporter, warn_unused
 from rayrdma.laboratory.checks.history import read_history
 from rayrdma.laboratory.checks.linearizability import check_linearizability
+from rayrdma.laboratory.inputs.scenario import check_size
 from rayrdma.laboratory.results.folder import full_path
 from rayrdma.laboratory.simulator.explore.draw import EXPLORED_FAULT_KINDS
 from rayrdma.laboratory.simulator.explore.exhaustive.system import Bounds
@@ -29,7 +30,19 @@ from rayrdma.laboratory.studies.mutation_score.score import score, show_score
 from rayrdma.model.errors import UsageError
 
 from .codes import VIOLATED
-from .options import Address, AsJson, Out, Seed
+from .options import (
+    Address,
+    AsJson,
+    Columns,
+    Degree,
+    MaxEvents,
+    Offsets,
+    Out,
+    Seed,
+    Sizes,
+    TopologyName,
+    optional_topology,
+)
 
 EXHAUSTIVE = "exhaustive"
 
@@ -50,8 +63,14 @@ def explore(
     jobs: Annotated[int | None, typer.Option(help="Number of parallel workers.", show_default="one per CPU")] = None,
     address: Address = None,
     go_on: Annotated[bool, typer.Option("--go-on", help="Continue after a violation, to find every kind.")] = False,
-    processes: Annotated[int | None, typer.Option(help="Exhaustive only: number of processes.")] = None,
-    memories: Annotated[int | None, typer.Option(help="Exhaustive only: number of memories.")] = None,
+    processes: Annotated[int | None, typer.Option(help="Number of processes.", show_default="a few")] = None,
+    memories: Annotated[int | None, typer.Option(help="Number of memories.", show_default="a few")] = None,
+    topology: TopologyName = None,
+    degree: Degree = None,
+    offsets: Offsets = None,
+    sizes: Sizes = None,
+    columns: Columns = None,
+    max_events: MaxEvents = None,
     elections: Annotated[
         int | None, typer.Option(help="Exhaustive only: how many times each process may become leader.")
     ] = None,
@@ -72,11 +91,16 @@ def explore(
         raise UsageError("--strategy exhaustive tries every attack defined for the protocol; omit --byzantine")
     if exhaustive and (engine != "sim" or address):
         raise UsageError("--strategy exhaustive runs in one local process; omit --engine and --address")
-    if not exhaustive and ((processes, memories, elections, preemptions) != (None,) * 4 or not reduction):
+    if exhaustive and max_events is not None:
+        raise UsageError("--strategy exhaustive follows every run to its end; omit --max-events")
+    if not exhaustive and ((elections, preemptions) != (None, None) or not reduction):
         raise UsageError(
-            "--processes, --memories, --elections, --preemptions and --no-reduction need --strategy exhaustive; "
-            f"{strategy} chooses these at random"
+            f"--elections, --preemptions and --no-reduction need --strategy exhaustive; {strategy} chooses at random"
         )
+    check_size(processes or 0, memories or 0)  # before a graph of that size is built
+    graph = optional_topology(
+        topology, processes, seed, degree=degree, offsets=offsets, sizes=sizes, file=None, columns=columns
+    )
     max_violations = UNLIMITED if go_on else 1
     if exhaustive:
         with progress_reporter(lines=False) as report:
@@ -85,6 +109,7 @@ def explore(
                 budget,
                 processes=processes,
                 memories=memories,
+                topology=graph,
                 bounds=Bounds(elections=1 if elections is None else elections, preemptions=preemptions),
                 faults=kinds,
                 reduce=reduction,
@@ -95,12 +120,16 @@ def explore(
                 ),
             )
         print_command_result(explored, as_json, show_exhaustion)
-        return VIOLATED if explored.violations else 0
+        return explored.exit_code
     warn_unused(engine, {"--address": address})
     with progress_reporter(lines=False) as report:
         found = exploration.explore(
             protocol,
             budget,
+            topology=graph,
+            processes=processes,
+            memories=memories,
+            max_events=max_events,
             strategy=strategy,
             faults=kinds,
             byzantine=[name for name in byzantine.split(",") if name],
@@ -120,7 +149,7 @@ def explore(
             ),
         )
     print_command_result(found, as_json, show_exploration)
-    return VIOLATED if found.violations else 0
+    return found.exit_code
 
 
 def _print_violation(wrong: exploration.Wrong, next_stage: str) -> None:

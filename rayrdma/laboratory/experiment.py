@@ -22,6 +22,7 @@ from rayrdma.clusters.needs import Needs
 from rayrdma.clusters.placement import Placement
 from rayrdma.laboratory.faults.byzantine import RENAMED_BEHAVIOURS
 from rayrdma.laboratory.faults.plan import Byzantine, CrashSet, Fault, MachineCrash, Partition, expand_node_faults
+from rayrdma.laboratory.inputs.event_limit import check_event_limit
 from rayrdma.laboratory.inputs.reference import LOGS, check_protocol, resolve
 from rayrdma.laboratory.inputs.scenario import ENGINES, Scenario, check_choice, check_size
 from rayrdma.laboratory.results.recording import Recording
@@ -92,8 +93,10 @@ class RunConfig:
         timeout: the seconds after which a round on Ray counts as blocked.
         register_bytes: the size of each register. If None, use the protocol's own size.
         storage: the directory in which to create the run folder. If None, nothing is written.
-        trace: whether to draw the last round as diagram.html in the run folder. On Ray this makes the processes record
-            their events; the simulator always records them.
+        trace: whether to draw the last round as diagram.html in the run folder. The simulator always records a
+            trace. A run on Ray does if this is set, or if the protocol has checks of its own.
+        max_events: the number of events at which a simulated round, or the trace of a round on Ray, is cut short. If
+            None, a million, or more for a large system.
     """
 
     engine: str = "sim"
@@ -105,6 +108,7 @@ class RunConfig:
     register_bytes: int | None = None
     storage: Path | str | None = None
     trace: bool = False
+    max_events: int | None = None
 
 
 class Experiment:
@@ -141,6 +145,8 @@ class Experiment:
             UsageError: the configuration is invalid.
         """
         check_choice("engine", self.config.engine, ENGINES)
+        if self.config.max_events is not None:
+            check_event_limit(self.config.max_events)
         protocol = resolve(self.protocol) if isinstance(self.protocol, str) else check_protocol(self.protocol)
         topology = self.scaling.topology
         if topology is not None and not protocol.needs_graph:
@@ -193,6 +199,7 @@ class Experiment:
             graph=graph,
             machines=machines,
             needs=Needs(self.scaling.resources, self.scaling.labels),
+            max_events=self.config.max_events,
         )
 
     def _expand_faults(self, nodes: Sequence[Sequence[str]], n: int) -> tuple[Fault, ...]:
@@ -374,11 +381,15 @@ def replay(file: Path | str, storage: Path | str | None = None) -> Result:
 def _recorded_scenario(recorded: Replay) -> Scenario:
     """Return the recorded scenario.
 
-    Some behaviours were renamed, so a name in an old recording can be ambiguous. The older meaning is used if it
+    Some behaviours have changed, so a name in an old recording can be ambiguous. An older meaning is used if it
     reproduces the recorded trace digest.
     """
-    scenario, renamed = recorded.scenario(), recorded.scenario(RENAMED_BEHAVIOURS)
-    if scenario != renamed:
+    scenario = recorded.scenario()
+    tried = [scenario]
+    for renamed in map(recorded.scenario, RENAMED_BEHAVIOURS):
+        if renamed in tried:
+            continue
+        tried.append(renamed)
         digest = hashlib.sha256()
         with suppress(UsageError, ProtocolError):
             for simulated in simulate(renamed, recorded.choices):

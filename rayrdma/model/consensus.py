@@ -8,12 +8,30 @@ Values are compared in encoded form, so 1, 1.0 and True are three different valu
 
 from __future__ import annotations
 
-from .observation import Check, Observation, Violation
-from .regions import ENCODE
+from collections.abc import Callable, Sequence
+from typing import Any, Protocol
+
+from .regions import ENCODE, Value
 from .trace import Decided
+from .violation import Violation
 
 
-def agreement(observation: Observation) -> Violation | None:
+class Outcome(Protocol):
+    """The part of an `Observation` that these checks read."""
+
+    @property
+    def n(self) -> int: ...
+    @property
+    def inputs(self) -> Sequence[Value]: ...
+    @property
+    def decisions(self) -> Sequence[Decided]: ...
+    @property
+    def byzantine(self) -> frozenset[int]: ...
+    @property
+    def protocol(self) -> Any: ...
+
+
+def agreement(observation: Outcome) -> Violation | None:
     """Check uniform agreement: no two processes decide differently, even if one of them crashes later."""
     decided: dict[int, Decided] = {}
     for other in observation.decisions:
@@ -28,7 +46,7 @@ def agreement(observation: Observation) -> Violation | None:
     return None
 
 
-def validity(observation: Observation) -> Violation | None:
+def validity(observation: Outcome) -> Violation | None:
     """Check that each decided value was proposed by some process. Runs with Byzantine processes are exempt."""
     # A log decides batches of client requests, not inputs. The linearizability check covers those.
     if observation.byzantine or observation.protocol.clients:
@@ -40,7 +58,7 @@ def validity(observation: Observation) -> Violation | None:
     return None
 
 
-def integrity(observation: Observation) -> Violation | None:
+def integrity(observation: Outcome) -> Violation | None:
     """Check that only the run's processes decide, and that each decides once, or once per slot in slot order."""
     seen: dict[int, int] = {}
     for decided in observation.decisions:
@@ -52,4 +70,4 @@ def integrity(observation: Observation) -> Violation | None:
     return None
 
 
-CONSENSUS: tuple[Check, ...] = (agreement, validity, integrity)
+CONSENSUS: tuple[Callable[[Outcome], Violation | None], ...] = (agreement, validity, integrity)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import cache, reduce
 from operator import or_
 from typing import Any, ClassVar, NamedTuple
@@ -12,10 +12,10 @@ import msgspec
 
 from .consensus import CONSENSUS
 from .errors import ProtocolError, RayrdmaError
-from .observation import Check
 from .process import Process
 from .regions import MALFORMED_DATA_ERRORS, Record, Region, Value, decode_checked
 from .tasks import describe_protocol_error
+from .violation import Violation
 
 
 class Failures(NamedTuple):
@@ -65,7 +65,7 @@ class Protocol(ABC):
     """
 
     name: ClassVar[str]
-    problem: ClassVar[Sequence[Check]] = CONSENSUS
+    problem: ClassVar[Sequence[Callable[[Any], Violation | None]]] = CONSENSUS
     messages: ClassVar[tuple[type[Record], ...]] = ()
     needs_processes: ClassVar[int] = 1
     needs_memories: ClassVar[bool] = True
@@ -170,6 +170,15 @@ def read_message(protocol: type[Protocol], data: bytes | msgspec.Raw) -> Record 
     except MALFORMED_DATA_ERRORS:
         return None
     return message
+
+
+def explain_malformed(protocol: type[Protocol], data: bytes | msgspec.Raw) -> str:
+    """Return why `read_message` rejects a message of a declared type."""
+    try:
+        decode_checked(_decoder(tuple(protocol.messages)), bytes(data))
+    except MALFORMED_DATA_ERRORS as error:
+        return str(error)
+    raise AssertionError("the message is well-formed")
 
 
 @cache

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from copy import deepcopy
 from typing import Any
 
 import msgspec
@@ -127,6 +128,11 @@ class Decided(Event, frozen=True, omit_defaults=True):
     value: Any
     depth: int
     slot: int = 0
+
+
+def snapshot_note(value: Any) -> Any:
+    """Return the value to keep for a note. A mutable one is copied, because the protocol may change it later."""
+    return deepcopy(value) if isinstance(value, list | dict | set) else value
 
 
 def _encode_permission(value: Any) -> Any:

@@ -62,7 +62,8 @@ class DecisionKills:
                 points = LATER_LEADERS_POINTS if process else FIRST_LEADERS_POINTS
                 operation = rng.choice(list(points))
                 faults.append(Crash(process=process, at=After(operation, rng.randint(1, points[operation]))))
-        scenario = Scenario(ProtectedMemoryPaxos, INPUTS, MEMORIES, tuple(faults), transport=transport, trace=True)
+        is_traced = number % 4 != 2  # a traced process stops at its planned operation without a signal
+        scenario = Scenario(ProtectedMemoryPaxos, INPUTS, MEMORIES, tuple(faults), transport=transport, trace=is_traced)
         with Coordinator.start(scenario) as coordinator:
             assert coordinator.transports == {transport: len(INPUTS) * MEMORIES}
             for instance in range(1, MOST_ROUNDS):
@@ -75,7 +76,7 @@ class DecisionKills:
                 _hold(observation, survivors=set(range(len(INPUTS))) - dead - died)
                 if died and not died & {decided.process for decided in observation.decisions}:
                     self.take_overs.append(observation.decisions[0].time)
-                    self.adopted += _adopted(observation)
+                    self.adopted += is_traced and _adopted(observation)
                 if len(dead | died) == LEADERS_A_RUN:
                     break
             _hold(coordinator.run_round(MOST_ROUNDS), survivors={LEADERS_A_RUN})

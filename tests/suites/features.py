@@ -7,6 +7,7 @@ A test that is not slow stays in ``make test``. The others form the suite ``feat
 _LABORATORY = {
     "protocols and transports": "test_protocols.py::test_rounds_decide_in_the_delays_of_the_common_case",
     "a user's protocol": "test_own_protocol.py::test_from_a_file",
+    "a user's checks": "test_verdicts.py::test_both_engines_agree",
     "graphs": "test_graphs.py::test_two_survivors_of_ten_decide_on_the_petersen_graph",
     "a thousand processes": "test_thousand.py::test_all_kinds_of_fault_together",
     "grouped processes": "test_shared_actors.py::test_the_crash_of_a_packed_process_stops_it_alone",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
@@ -13,6 +14,7 @@ from rayrdma.actors.laboratory.devices import shared_device
 from rayrdma.actors.laboratory.host.agenda import Agenda
 from rayrdma.actors.laboratory.host.partitions import LiveNetwork, PartitionedConnection
 from rayrdma.actors.laboratory.memory_layout import MemoryLayout, with_ranks
+from rayrdma.actors.laboratory.tracing.effects import EffectLog, NumberedConnection
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.operations import CHANGE_PERMISSION
 from rayrdma.model.outcomes import NAK
@@ -83,9 +85,14 @@ class HostConnections:
         of: the connections of each local process.
         links: the links to other hosts' memories, over TCP or Ray channels.
         ports: the port of each process that uses the RDMA device.
+        effects: the numbered operations on shared memory, if a traced run gives the path of their ``counter``.
     """
 
-    def __init__(self, scenario: Scenario, ids: Sequence[int], network: LiveNetwork, agenda: Agenda) -> None:
+    def __init__(
+        self, scenario: Scenario, ids: Sequence[int], network: LiveNetwork, agenda: Agenda, counter: str | None = None
+    ) -> None:
+        self.effects: EffectLog | None = None
+        self._counter = counter
         self.layout = MemoryLayout(scenario)
         self.users: dict[int, list[int]] = {}
         for process in ids:
@@ -116,7 +123,14 @@ class HostConnections:
         """Map a shared memory once for all its local users."""
         segment = self._segments[memory] = Segment.attach(path)
         regions = self.layout.regions(memory)
-        self.add(memory, lambda process: ShmConnection(segment, regions, self.layout.rank(process, memory), 0))
+        if self._counter is not None and self.effects is None:
+            self.effects = EffectLog(open(os.open(self._counter, os.O_RDWR | os.O_CREAT, 0o600), "r+b"))  # noqa: SIM115
+
+        def connect(process: int) -> Any:
+            connection = ShmConnection(segment, regions, self.layout.rank(process, memory), 0)
+            return connection if self.effects is None else NumberedConnection(connection, self.effects, memory, process)
+
+        self.add(memory, connect)
 
     def add_link(self, memories: Iterable[int], end: FrameEnd, descriptor: int | None = None) -> SharedLink:
         """Reach the memories of another host through one carrier."""
@@ -173,6 +187,8 @@ class HostConnections:
         """Switch all connections to an instance, and wait briefly for its RDMA keys."""
         for link in self.links:
             link.queued.clear()
+        if self.effects is not None:
+            self.effects.start(instance)
         for connection in self._all():
             connection.start(instance)
         waiting = self._over_verbs
@@ -208,3 +224,5 @@ class HostConnections:
             port.close()
         for link in self.links:
             link.end.close()
+        if self.effects is not None:
+            self.effects.close()

@@ -1,7 +1,7 @@
 """The crashes, pauses and restarts of a host's own processes.
 
-A signal would hit every process of a host, so a host with several stops them itself. A process that has a host to
-itself is really killed or stopped, by `rayrdma.actors.laboratory.injector` or at its planned operation.
+A signal would hit every process of a host, and its trace, so a host with several processes or a trace stops them
+itself. Any other is really killed or stopped, by `rayrdma.actors.laboratory.injector` or at its planned operation.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ class HostFaults:
     """The state of a host's faults, which a thread advances even between rounds.
 
     Args:
+        gets_signals: whether the host's only process is killed and stopped by signals.
         on_crash: called at once with the id of a process that crashes.
 
     Attributes:
@@ -29,8 +30,14 @@ class HostFaults:
     """
 
     def __init__(
-        self, faults: Iterable[Fault], ids: Sequence[int], agenda: Agenda, on_crash: Callable[[int], None]
+        self,
+        faults: Iterable[Fault],
+        ids: Sequence[int],
+        gets_signals: bool,
+        agenda: Agenda,
+        on_crash: Callable[[int], None],
     ) -> None:
+        self.gets_signals = gets_signals
         self._positions = {process: position for position, process in enumerate(ids)}
         self._agenda = agenda
         self._on_crash = on_crash
@@ -44,13 +51,12 @@ class HostFaults:
         self.timetable = Timetable(action for fault in own for action in self._plan(fault))
 
     def _plan(self, fault: Fault) -> Iterator[TimedAction]:
-        is_shared = len(self._positions) > 1
         match fault:
             case Crash(process, _, After() as after) if process is not None:
                 self.countdowns[process].crash_after = after
-            case Crash(process, _, at) if process is not None and is_shared and not isinstance(at, After):
+            case Crash(process, _, at) if process is not None and not (self.gets_signals or isinstance(at, After)):
                 yield at, partial(self._crash, process)
-            case Pause(process, at, until) if is_shared:
+            case Pause(process, at, until) if not self.gets_signals:
                 yield at, partial(self._change, self.paused.add, process)
                 yield until, partial(self._change, self.paused.remove, process)
             case Restart(process, at):

@@ -5,13 +5,18 @@ from __future__ import annotations
 import math
 from collections import defaultdict
 from collections.abc import Iterator
+from pickle import PicklingError
 from types import NoneType
 from typing import Any
 
+from rayrdma.actors.laboratory.by_value import dump_result
 from rayrdma.actors.laboratory.host.router import Mailbox
+from rayrdma.actors.laboratory.tracing.event_log import EventLog, Recorder
 from rayrdma.actors.laboratory.wiring import FIRST_TURN, InstanceReport
 from rayrdma.actors.process.live_process import DUE, MAX_MESSAGES_PER_STEP, LiveProcess
+from rayrdma.model.errors import ProtocolError
 from rayrdma.model.regions import Record, Value
+from rayrdma.model.trace import Crashed, Event, Paused, Resumed, snapshot_note
 
 MAX_OPERATIONS_PER_TURN = 128
 """Shared memory responds within the call, so without this limit a loop that polls it would never yield (X3). It
@@ -22,15 +27,47 @@ EXTRA_STEPS_PER_TURN = 4
 
 
 class HostedProcess(LiveProcess):
-    """One process of a host in one instance. ``value`` is its input, and other arguments are those of `LiveProcess`."""
+    """One process of a host in one instance.
 
-    def __init__(self, *args: Any, value: Value, mailbox: Mailbox, **kwargs: Any) -> None:
-        super().__init__(*args, inbox=mailbox, outbox=mailbox, **kwargs)
+    ``value`` is its input, ``recorder`` is None unless the run is traced, and other arguments are those of
+    `LiveProcess`.
+    """
+
+    def __init__(self, *args: Any, value: Value, mailbox: Mailbox, recorder: Recorder | None, **kwargs: Any) -> None:
+        self._recorder = recorder
+        self._crashed_at = 0.0
+        self._is_paused = False
+        super().__init__(*args, inbox=mailbox, outbox=mailbox, trace=recorder is not None, **kwargs)
         self.input = value
         self.mailbox = mailbox
         if self.graph is not None:  # lists with an entry for every memory would take n² words in all
             self._outstanding = defaultdict(NoneType)  # type: ignore[assignment]
             self._queued = defaultdict(NoneType)  # type: ignore[assignment]
+
+    def _create_log(self) -> list[Event]:
+        return [] if self._recorder is None else EventLog(self._recorder, self.id)
+
+    def crash(self) -> None:
+        """Stop the process for good. Another thread may call this in the middle of a turn."""
+        if not self.stopped:
+            self._crashed_at = self._now()
+            self.stopped = True
+
+    def set_paused(self, is_paused: bool) -> None:
+        """Record that a pause begins or ends."""
+        if is_paused != self._is_paused and self.trace is not None:
+            self.trace.append((Paused if is_paused else Resumed)(self._now(), self.id))
+        self._is_paused = is_paused
+
+    def note(self, what: str, value: Any) -> None:
+        if self.log is not None and not self.stopped:
+            super().note(what, snapshot_note(value))
+
+    def _on_decide(self) -> None:
+        if self.stopped:  # the process has crashed earlier in this turn
+            self.decided = False
+        elif self.instead is None:  # as in the simulator, a Byzantine process makes no decision
+            super()._on_decide()
 
     @property
     def has_begun(self) -> bool:
@@ -91,7 +128,7 @@ class HostedProcess(LiveProcess):
             order=(self.decided_ns - self.epoch_ns) / 1e9 if shares_clock else self.decision_depth,
             stopped=self.stopped,
             waiting_for="" if self.finished else self.waiting_for() if self.has_begun else FIRST_TURN,
-            trace=self.log,
+            events=None if self.log is None else self._pack_events(id, self.log),
             signatures=(self.signatures.made, self.signatures.verified),
             refusals=self.refusals,
             refused_by_devices=refused_by_devices,
@@ -101,3 +138,12 @@ class HostedProcess(LiveProcess):
             earlier=tuple(self.earlier),
             delivered=self.mailbox.delivered,
         )
+
+    def _pack_events(self, id: int, log: list[Event]) -> bytes:
+        crash = [Crashed(self._crashed_at, "process", id)] if self.stopped and self.trace is not None else []
+        try:
+            return dump_result([*log, *crash])
+        except (TypeError, ValueError, PicklingError, RecursionError) as error:
+            raise ProtocolError(
+                f"a note of p{id} cannot leave its actor ({error}); pass only plain values and records to note()"
+            ) from error

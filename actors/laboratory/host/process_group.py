@@ -25,7 +25,8 @@ from rayrdma.actors.laboratory.host.hosted_process import HostedProcess
 from rayrdma.actors.laboratory.host.partitions import LiveNetwork
 from rayrdma.actors.laboratory.host.router import Mailbox, Router
 from rayrdma.actors.laboratory.host.scheduler import POLL_INTERVAL_S, Scheduler
-from rayrdma.actors.laboratory.wiring import BEATS, MESSAGES, HostStatus, InstanceReport, Peer, Wiring
+from rayrdma.actors.laboratory.tracing.event_log import Recorder
+from rayrdma.actors.laboratory.wiring import BEATS, MESSAGES, ActorTrace, HostStatus, InstanceReport, Peer, Wiring
 from rayrdma.actors.process.live_process import MIN_POLL_INTERVAL_S, kill_this_process
 from rayrdma.actors.process.omega import HEARTBEAT_PERIOD_S
 from rayrdma.laboratory.faults.behaviour import CollusionPlan
@@ -65,8 +66,10 @@ class ProcessGroup:
         self._resources = ExitStack()
         self._network = LiveNetwork(scenario.faults)
         self._agenda = self._resources.enter_context(closing(Agenda()))
-        self._faults = HostFaults(scenario.faults, ids, self._agenda, self._on_crash)
-        self.connections = HostConnections(scenario, ids, self._network, self._agenda)
+        self._faults = HostFaults(scenario.faults, ids, wiring.gets_signals(ids), self._agenda, self._on_crash)
+        counter = wiring.effect_counter_path if wiring.is_traced else None
+        self.connections = HostConnections(scenario, ids, self._network, self._agenda, counter)
+        self._recorder: Recorder | None = None
         self._resources.callback(self.connections.close)
         self._key = new_key()
         self._inboxes: dict[str, Inbox] = {}
@@ -172,7 +175,11 @@ class ProcessGroup:
         for fan in self._fans.values():
             fan.start(instance)
         protocol = self._scenario.protocol
-        router = Router(self._ids[0], self._host_of, protocol, self._channel, self._network, self._agenda)
+        if self._wiring.is_traced:
+            self._recorder = Recorder(protocol, self._regions, self._wiring.trace_limit)
+        router = Router(
+            self._ids[0], self._host_of, protocol, self._behaviours, self._channel, self._network, self._agenda
+        )
         alive = [id for id in self._ids if id not in self._faults.crashed]
         self._refused_before = {id: self.connections.refused(id) for id in alive}
         processes = {id: self._create_process(id, instance, epoch_ns, router) for id in alive}
@@ -197,7 +204,7 @@ class ProcessGroup:
             fans=self._fans,
             clockwork=self._faults.countdowns[id],
             identity=Identity(self._signers[id], self._verifier),
-            trace=scenario.trace,
+            recorder=self._recorder,
             graph=scenario.graph,
             pause=POLL_INTERVAL_S if scenario.protocol.clients else MIN_POLL_INTERVAL_S,
         )
@@ -212,6 +219,12 @@ class ProcessGroup:
         refused = self.connections.refused(id) - self._refused_before[id]
         report = self._scheduler.processes[id].report(id, not self._wiring.tcp, refused)
         return replace(report, waiting_for="the end of its pause") if id in self._faults.paused else report
+
+    def traced(self) -> ActorTrace:
+        """Return what a traced round has recorded besides the processes' own events."""
+        assert self._recorder is not None
+        effects = self.connections.effects
+        return ActorTrace(() if effects is None else effects.entries(), self._recorder.used)
 
     def end_round(self, instance: int) -> None:
         """Stop a round, even if a local process, such as a Byzantine one, would run forever."""
@@ -280,8 +293,8 @@ class ProcessGroup:
     def _on_crash(self, id: int) -> None:
         if (scheduler := self._scheduler) is None or id not in scheduler.processes:
             return
-        scheduler.processes[id].stopped = True
-        if len(self._ids) == 1:
+        scheduler.processes[id].crash()
+        if self._faults.gets_signals:
             scheduler.flush()  # what the process has issued before its crash may still take effect
             kill_this_process()
 

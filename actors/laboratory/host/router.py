@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from heapq import heappop, heappush
 from itertools import count
 from typing import Any
@@ -14,7 +14,7 @@ from rayrdma.actors.laboratory.host.backlog import CHECK_INTERVAL_BYTES, QUEUE_E
 from rayrdma.actors.laboratory.host.channel import HostChannel, Parcel
 from rayrdma.actors.laboratory.host.partitions import LiveNetwork
 from rayrdma.model.errors import ProtocolError, UsageError
-from rayrdma.model.protocol import Protocol, read_message
+from rayrdma.model.protocol import Protocol, explain_malformed, read_message
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.transports.links import Envelope
 
@@ -58,6 +58,7 @@ class Router:
     Args:
         host: the id of this host.
         host_of: the host of each process.
+        byzantine: the processes whose malformed messages are dropped, and are no error.
 
     Attributes:
         mailboxes: those of the local processes that still run. Messages for any other local process are discarded.
@@ -69,6 +70,7 @@ class Router:
         host: int,
         host_of: Mapping[int, int],
         protocol: type[Protocol],
+        byzantine: Container[int],
         channel: HostChannel,
         network: LiveNetwork,
         agenda: Agenda,
@@ -76,6 +78,7 @@ class Router:
         self._host = host
         self._host_of = host_of
         self._protocol = protocol
+        self._byzantine = byzantine
         self._network = network
         self._agenda = agenda
         self.channel = channel
@@ -152,8 +155,13 @@ class Router:
 
     def _deliver(self, parcel: Parcel) -> None:
         message: Any = read_message(self._protocol, parcel.payload)
-        if message is None:  # a Byzantine process can send anything
+        if message is None and parcel.sender in self._byzantine:
             return None
+        if message is None:  # dropping it would block a protocol that works in the simulator
+            raise ProtocolError(
+                f"p{parcel.sender} sent a message that does not match its annotations: "
+                f"{explain_malformed(self._protocol, parcel.payload)}; correct the value or the annotation"
+            )
         if len(parcel.receivers) > 1 and not _is_immutable(message):
             # A receiver that modified a shared message would change what the sender has told the others.
             for receiver in filter(self.mailboxes.__contains__, parcel.receivers):

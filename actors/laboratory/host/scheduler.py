@@ -110,9 +110,9 @@ class Scheduler:
     def _give_turn(self, id: int, process: HostedProcess) -> None:
         self._awaiting_device.discard(id)
         if id in self._faults.crashed:
-            process.stopped = True
+            process.crash()
         elif id in self._faults.paused:  # the end of the pause wakes it
-            return None
+            return process.set_paused(True)
         elif self.router.channel.holds_back(id):
             return self._agenda.wake_at(id, monotonic() + POLL_INTERVAL_S)
         else:
@@ -125,6 +125,7 @@ class Scheduler:
         self._record_state(id, process)
 
     def _run_protocol(self, id: int, process: HostedProcess) -> None:
+        process.set_paused(False)
         restarts = self._faults.due_restarts.get(id)
         if restarts and process.has_begun:
             process.crash_and_restart(restarts.popleft(), process.input)

@@ -21,6 +21,8 @@ from rayrdma.protocols.fast_and_robust import FastAndRobust
 
 from . import replicated_log
 from .observation import Observation
+from .registry import call_check, declared_checks, name_of
+from .sometimes import Sometimes
 
 DEPOSED = "a process loses its permission while it writes"
 HALF_WRITTEN = "a value is written at one memory and refused at another"
@@ -59,12 +61,20 @@ def goals_of(protocol: type[Protocol]) -> list[str]:
     # Without its backup, Cheap Quorum reacts to invalid data by aborting, and never records a rejection in the trace.
     if protocol.byzantine and not fast_path_alone:
         goals.append(PROCESS_REJECTED)
-    return goals
+    return [*goals, *demanded_goals(protocol)]
+
+
+def demanded_goals(protocol: type[Protocol]) -> dict[str, Sometimes]:
+    """Return the protocol's own goals by name. A search must meet each of them."""
+    return {name_of(check): check for check in declared_checks(protocol) if isinstance(check, Sometimes)}
 
 
 def goals_met(observation: Observation) -> set[str]:
     """Return the goals that a traced run meets."""
     goals = set(_goals_in_trace(observation))
+    if observation.trace is not None:
+        demanded = demanded_goals(observation.protocol)
+        goals.update(name for name, check in demanded.items() if call_check(check.is_reached, observation))
     return goals | replicated_log.replay_log(observation).goals if observation.protocol.clients else goals
 
 

@@ -1,18 +1,75 @@
-"""Helpers with which checks read the trace of an `Observation`."""
+"""The input of a check (`Observation`), and helpers for reading a trace."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from functools import wraps
 from typing import Any, TypeVar
 
-from rayrdma.model.observation import Check, Observation, Violation
-from rayrdma.model.trace import Event, Noted
+from rayrdma.model.graph import Graph
+from rayrdma.model.protocol import Protocol
+from rayrdma.model.regions import Region, Value
+from rayrdma.model.trace import Decided, Event, Noted
+from rayrdma.model.violation import Violation
 
 __all__ = ["Check", "Observation", "Violation", "cached_per_observation", "events", "notes"]
 
 E = TypeVar("E", bound=Event)
 T = TypeVar("T")
+
+
+@dataclass(frozen=True)
+class Observation:
+    """The record of one finished instance of a protocol.
+
+    Attributes:
+        protocol: the protocol's class.
+        n: the number of processes.
+        memories: the number of memories.
+        regions: the regions that every memory has.
+        graph: which process can reach which memory, or None if every process can reach every memory.
+        inputs: the value that each process proposed.
+        decisions: all decisions in time order, including those of processes that crashed later.
+        undecided: the live processes that have not decided although no further event is possible, each with what it is
+            waiting for. Only meaningful if the run was required to terminate.
+        absent: the live processes whose decision the run did not wait for, each with the reason.
+        trace: all events, in an order in which they could have happened. A protocol's own check that reads it in a run
+            without one is reported as not run.
+        byzantine: the Byzantine processes. Invariants do not constrain them, and they make no decisions.
+        survivors: the correct processes that are alive at the end. Empty unless the run ended with no further event
+            possible and a majority of the memories still responding. A run on Ray knows that only if all have returned.
+        signatures: (signatures created, signatures verified) for each process that used any.
+        rounds_taken: in a randomised protocol, the highest number of rounds that a process took to decide; otherwise 0.
+        refused_by_devices: the number of operations that the memories' devices refused, for each process, correct or
+            Byzantine, that had any refused.
+        log: the events that processes observed in a live run, if they recorded them. Effects on memories are missing.
+        derived: results that several checks share.
+        crashed: the processes that have crashed or restarted.
+        live: whether the run was on Ray, where times are in seconds. In the simulator they are in delays.
+        unknown: the names of the attributes that the run could not determine, each with the reason.
+    """
+
+    protocol: type[Protocol]
+    n: int
+    memories: int
+    regions: Sequence[Region]
+    inputs: Sequence[Value]
+    decisions: Sequence[Decided]
+    undecided: Mapping[int, str] = field(default_factory=dict)
+    absent: Mapping[int, str] = field(default_factory=dict)
+    trace: Sequence[Event] | None = None
+    byzantine: frozenset[int] = frozenset()
+    survivors: frozenset[int] = frozenset()
+    signatures: Mapping[int, tuple[int, int]] = field(default_factory=dict)
+    rounds_taken: int = 0
+    refused_by_devices: Mapping[int, int] = field(default_factory=dict)
+    log: Sequence[Event] = ()
+    graph: Graph | None = None
+    derived: dict[Any, Any] = field(default_factory=dict, repr=False, compare=False)
+    crashed: frozenset[int] = frozenset()
+    live: bool = False
+    unknown: Mapping[str, str] = field(default_factory=dict)
 
 
 def cached_per_observation(work: Callable[[Observation], T]) -> Callable[[Observation], T]:
@@ -55,3 +112,7 @@ def _notes(observation: Observation) -> dict[str, list[tuple[int, Noted]]]:
         if event.process not in observation.byzantine:
             noted.setdefault(event.what, []).append((position, event))
     return noted
+
+
+Check = Callable[[Observation], Violation | None]
+"""A check returns the first violation that it finds, or None if there is none."""

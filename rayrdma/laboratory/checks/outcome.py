@@ -1,4 +1,4 @@
-"""Termination: which of the processes that still wait at the end of a run had to decide."""
+"""The checks of a run's outcome, which need no trace, and the rule for which processes had to decide."""
 
 from __future__ import annotations
 
@@ -9,10 +9,15 @@ from rayrdma.model.consensus import CONSENSUS as OUTCOME
 from rayrdma.model.consensus import agreement, integrity, validity
 from rayrdma.model.protocol import Protocol
 
-from .observation import Observation, Violation
+from .observation import Check, Observation, Violation
 
 # Releases also offered the checks of consensus here.
 __all__ = ["OUTCOME", "agreement", "integrity", "validity"]
+
+
+def needs_trace(check: Check) -> bool:
+    """Return whether a check may read the trace. One that does not can say so with ``reads_only_outcome``."""
+    return check not in OUTCOME and not hasattr(check, "reads_only_outcome")
 
 
 def termination(observation: Observation) -> Violation | None:
@@ -32,6 +37,7 @@ class TerminatesIf:
     Like `termination`, it makes a single run blocked, and is a violation only in a search.
     """
 
+    __name__ = "termination"
     condition: Callable[[Observation], bool]
 
     def __call__(self, observation: Observation) -> Violation | None:

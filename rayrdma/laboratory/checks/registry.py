@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
+from typing import Any, NamedTuple
 
 from rayrdma.laboratory.log_harness.replicated_log import ReplicatedLog
 from rayrdma.model.errors import ProtocolError
@@ -24,7 +26,7 @@ from rayrdma.protocols.protected_memory_paxos import ProtectedMemoryPaxos
 from rayrdma.protocols.robust_backup import RobustBackup
 from rayrdma.protocols.views import ViewProtocol
 
-from .aligned_paxos import ALIGNED_PAXOS
+from .aligned_paxos import ALIGNED_PAXOS, l6_one_round_trip
 from .ben_or import BEN_OR
 from .broadcast import BROADCAST
 from .cheap_quorum import CHEAP_QUORUM
@@ -32,15 +34,18 @@ from .disk_paxos import DISK_PAXOS
 from .fast_paxos import FAST_PAXOS
 from .mixed import MIXED_CONSENSUS
 from .mm_paxos import MM_PAXOS, MM_PAXOS_LINEAR
-from .model import MODEL
+from .model import MODEL, delays
 from .observation import Check, Observation, Violation
 from .omega import OMEGA
-from .outcome import OUTCOME
+from .outcome import OUTCOME, TerminatesIf, needs_trace, validity
 from .paxos import PAXOS
 from .preferential_paxos import FAST_AND_ROBUST, PREFERENTIAL_PAXOS
-from .protected_memory_paxos import PROTECTED_MEMORY_PAXOS
+from .problems import UnfitScenario
+from .protected_memory_paxos import PROTECTED_MEMORY_PAXOS, m7_one_write_a_memory
 from .replicated_log import CLIENTS, REPLICATED_LOG
 from .robust_backup import ROBUST_BACKUP
+from .sometimes import Sometimes
+from .unknowns import CannotCheck, guarded
 from .views import VIEWS
 
 INVARIANTS: tuple[tuple[type[Protocol], tuple[Check, ...]], ...] = (
@@ -65,45 +70,139 @@ INVARIANTS: tuple[tuple[type[Protocol], tuple[Check, ...]], ...] = (
 
 A subclass inherits the last entry that matches it, unless its ``checks`` attribute opts out (see `checks_for`).
 """
+NEED_SIMULATED_TIME = (delays, m7_one_write_a_memory, l6_one_round_trip, *OMEGA)
+HELD, VIOLATED, NOT_RUN = "held", "violated", "not run"
+NOT_REACHED = "this run did not reach that state, and `rayrdma explore` demands one that does"
+
+
+class Checked(NamedTuple):
+    """What became of one check in one run.
+
+    Attributes:
+        not_run: the reason why the check did not run, or an empty string if it did.
+        is_required: whether the run has no verdict without this check.
+    """
+
+    check: Check
+    violation: Violation | None = None
+    not_run: str = ""
+    is_required: bool = False
+
+    @property
+    def status(self) -> str:
+        """`HELD`, `VIOLATED` or `NOT_RUN`."""
+        return NOT_RUN if self.not_run else HELD if self.violation is None else VIOLATED
+
+
+def name_of(check: Check) -> str:
+    """Return the name of a check in results."""
+    return check.__name__.replace("_", " ")
 
 
 def checks_for(protocol: type[Protocol]) -> tuple[Check, ...]:
-    """Return the checks that apply to a traced run of ``protocol``.
+    """Return all checks of ``protocol``.
 
-    They are the consensus properties, the rules of the model, the invariants of the built-in protocol that it derives
+    They are those of its ``problem``, the rules of the model, the invariants of the built-in protocol that it derives
     from, and the checks in its own class attribute ``checks``. If ``checks`` is ``()`` or lists any of the inherited
     invariants, the protocol is taken to guarantee less than its base class, and the remaining invariants are not
     inherited.
     """
-    return (*OUTCOME, *MODEL, *_inherited(protocol), *getattr(protocol, "checks", ()))
+    every = *protocol.problem, *MODEL, *_inherited(protocol), *getattr(protocol, "checks", ())
+    return tuple(check for check in every if not isinstance(check, TerminatesIf))
+
+
+def declared_checks(protocol: type[Protocol]) -> tuple[Check, ...]:
+    """Return the checks that a protocol's author has added to those of consensus."""
+    own = *protocol.problem, *getattr(protocol, "checks", ())
+    return tuple(check for check in own if check not in OUTCOME and not isinstance(check, TerminatesIf))
+
+
+def demands_trace(protocol: type[Protocol]) -> bool:
+    """Return whether a run on Ray must record a trace for the checks that a protocol has declared."""
+    return any(map(needs_trace, declared_checks(protocol)))
 
 
 def has_invariants(protocol: type[Protocol]) -> bool:
     """Return whether a protocol has invariants beyond the consensus properties and the rules of the model."""
-    return bool(_inherited(protocol) or getattr(protocol, "checks", ()))
+    return bool(_inherited(protocol) or declared_checks(protocol))
 
 
 def _inherited(protocol: type[Protocol]) -> tuple[Check, ...]:
     invariants = next((checks for base, checks in reversed(INVARIANTS) if issubclass(protocol, base)), ())
     own = getattr(protocol, "checks", None)
-    promises_less = own is not None and (not own or not set(own).isdisjoint(invariants))
+    promises_less = own is not None and (not own or any(check in invariants for check in own))
     return () if promises_less else invariants
 
 
 def check(observation: Observation, model: bool = True) -> list[Violation]:
-    """Run all applicable checks and return the first violation of each. An empty list means that the run passed.
+    """Return the first violation of each check that can run. The arguments are those of `run_checks`."""
+    return [each.violation for each in run_checks(observation, model) if each.violation is not None]
 
-    Without a trace, only the outcome can be checked. Blocking is not a violation, because whether a run had to decide
-    depends on what crashed. If it had to, use `rayrdma.laboratory.checks.outcome.termination`.
+
+def run_checks(observation: Observation, model: bool = True) -> list[Checked]:
+    """Run every check that can run, and return what became of each check of the protocol.
+
+    Blocking is not a violation, because whether a run had to decide depends on what crashed. If it had to, use
+    `rayrdma.laboratory.checks.outcome.termination`.
 
     Args:
-        model: whether to check the rules of the model too. They test the simulator rather than the protocol.
+        model: whether to include the rules of the model. They test the engine rather than the protocol.
 
     Raises:
         ProtocolError: a check raised an exception or returned an invalid result.
     """
-    checks = [check for check in _applicable_checks(observation) if model or check not in MODEL]
-    return [violation for check in checks if (violation := run_check(check, observation)) is not None]
+    declared = declared_checks(observation.protocol)
+    view = guarded(observation)
+    results = []
+    for check in checks_for(observation.protocol):
+        if not model and check in MODEL:
+            continue
+        is_declared = check in declared
+        if reason := _why_not_run(check, observation, is_declared):
+            results.append(Checked(check, None, reason, is_declared))
+            continue
+        try:
+            # The checks of a log's clients read only notes, which every run of a log records.
+            results.append(_evaluate(check, observation if check in CLIENTS else view))
+        except CannotCheck as lack:
+            results.append(Checked(check, None, str(lack), is_declared))
+    return results
+
+
+def _why_not_run(check: Check, observation: Observation, is_declared: bool) -> str:
+    """Return why a built-in check does not apply to a run, or an empty string if it does."""
+    protocol = observation.protocol
+    if check is validity and observation.byzantine:
+        return "a Byzantine process may propose any value"
+    if check is validity and protocol.clients:
+        return "a log decides requests, not inputs"
+    if observation.trace is None and needs_trace(check) and not (is_declared or check in CLIENTS):
+        return observation.unknown.get("trace", "the run was not traced")
+    if observation.live and check in NEED_SIMULATED_TIME:
+        return "only the simulator counts time in delays"
+    is_beyond_assumptions = observation.byzantine and not (protocol.byzantine or is_declared)
+    # What the clients of a log see is its outcome, which is checked under every fault, as agreement is.
+    if is_beyond_assumptions and check in _inherited(protocol) and check not in CLIENTS:
+        return f"{protocol.name} assumes that no process is Byzantine"
+    return ""
+
+
+def _evaluate(check: Check, observation: Observation) -> Checked:
+    if isinstance(check, Sometimes):
+        return Checked(check, None, "" if call_check(check.is_reached, observation) else NOT_REACHED)
+    return Checked(check, run_check(check, observation))
+
+
+def call_check(function: Callable[[Observation], Any], observation: Observation) -> Any:
+    """Call a check or a predicate, and turn its exceptions into errors that name it."""
+    try:
+        return function(observation)
+    except UnfitScenario:
+        raise
+    except (Exception, SystemExit) as error:
+        raise ProtocolError(
+            f"the check {function.__name__} of {observation.protocol.name} raised {describe_protocol_error(error)}"
+        ) from error
 
 
 def run_check(check: Check, observation: Observation) -> Violation | None:
@@ -113,12 +212,7 @@ def run_check(check: Check, observation: Observation) -> Violation | None:
         ProtocolError: the check raised an exception or returned an invalid result.
     """
     protocol = observation.protocol
-    try:
-        violation = check(observation)
-    except Exception as error:
-        raise ProtocolError(
-            f"the check {check.__name__} of {protocol.name} raised {describe_protocol_error(error)}"
-        ) from error
+    violation = call_check(check, observation)
     if violation is not None and not isinstance(violation, Violation):
         raise ProtocolError(
             f"the check {check.__name__} of {protocol.name} returned {violation!r}; return a rayrdma.Violation, or None"
@@ -127,17 +221,3 @@ def run_check(check: Check, observation: Observation) -> Violation | None:
         why = f"{protocol.name} inherits this invariant; to drop it, list only the invariants that apply in 'checks'"
         return replace(violation, what=f"{violation.what} ({why})")
     return violation
-
-
-def check_names(observation: Observation) -> list[str]:
-    """Return the names of the checks that `check` applies to this run."""
-    return [check.__name__.replace("_", " ") for check in _applicable_checks(observation)]
-
-
-def _applicable_checks(observation: Observation) -> tuple[Check, ...]:
-    if observation.trace is None:
-        return (*OUTCOME, *CLIENTS) if observation.protocol.clients else OUTCOME
-    if observation.byzantine and not observation.protocol.byzantine:
-        # The protocol does not tolerate Byzantine processes, so its own invariants need not hold.
-        return (*OUTCOME, *MODEL)
-    return checks_for(observation.protocol)

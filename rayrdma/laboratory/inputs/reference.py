@@ -21,6 +21,7 @@ import msgspec
 
 from rayrdma.laboratory.faults.behaviour import Behaviour
 from rayrdma.laboratory.faults.byzantine import BEHAVIOURS, find_behaviour
+from rayrdma.laboratory.faults.byzantine.earlier import EARLIER_BEHAVIOURS
 from rayrdma.laboratory.faults.plan import Byzantine
 from rayrdma.laboratory.log_harness.reconfiguration import MovingLog
 from rayrdma.laboratory.log_harness.replicated_log import ReplicatedLog
@@ -143,6 +144,8 @@ def reference_to(named: type[Protocol] | type[Behaviour]) -> str:
     """Return the reference string that resolves to this class, for as long as the class's file exists."""
     if (NAMED | LOGS).get(named.name) is named or BEHAVIOURS.get(named.name) is named:
         return named.name
+    if named in EARLIER_BEHAVIOURS.values():  # a replay finds the earlier meaning of the name again
+        return named.name
     try:
         file = inspect.getfile(named)
     except (TypeError, OSError):  # the class has no source file, as when it was defined in a REPL
@@ -171,12 +174,18 @@ def check_protocol(protocol: object) -> type[Protocol]:
             raise UsageError(
                 f"{_name(message)} is not a message class; subclass rayrdma.Record: class Ask(Record, frozen=True)"
             )
-    checks = getattr(protocol, "checks", ())
-    if not isinstance(checks, list | tuple) or not all(
-        callable(check) and hasattr(check, "__name__") for check in checks
-    ):
+    if not _are_checks(getattr(protocol, "checks", ())):
         raise UsageError(f"{_name(protocol)}.checks is not a tuple of functions; write: checks = (my_check,)")
+    if not _are_checks(protocol.problem):
+        raise UsageError(
+            f"{_name(protocol)}.problem is not a tuple of functions; "
+            "write: problem = (my_check,), or problem = rayrdma.k_set_agreement(2)"
+        )
     return protocol
+
+
+def _are_checks(checks: object) -> bool:
+    return isinstance(checks, list | tuple) and all(callable(each) and hasattr(each, "__name__") for each in checks)
 
 
 def _load(path: Path) -> ModuleType:

@@ -11,6 +11,7 @@ from rayrdma.clusters.placement import Placement
 from rayrdma.laboratory.faults.behaviour import Behaviour
 from rayrdma.laboratory.faults.byzantine import check_behaviour_fits
 from rayrdma.laboratory.faults.plan import Byzantine, Fault, check_faults
+from rayrdma.laboratory.inputs.event_limit import default_event_limit
 from rayrdma.model.errors import UsageError
 from rayrdma.model.graph import Graph
 from rayrdma.model.protocol import Protocol, regions_of
@@ -57,6 +58,7 @@ class Scenario:
     graph: Graph | None = None
     machines: int | None = None
     needs: Needs = ANY
+    max_events: int | None = None
 
     def __post_init__(self) -> None:
         if not self.inputs:
@@ -116,6 +118,11 @@ class Scenario:
     def n(self) -> int:
         """The number of processes."""
         return len(self.inputs)
+
+    @property
+    def event_limit(self) -> int:
+        """The maximum number of events in a simulated round, and in the trace of a round on Ray."""
+        return self.max_events or default_event_limit(self.n, self.memories)
 
     def placement(self, machines: int) -> Placement:
         """Return the assignment of processes and memories to the given number of nodes."""

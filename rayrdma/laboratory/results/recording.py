@@ -12,8 +12,9 @@ from pathlib import Path
 from types import TracebackType
 
 from rayrdma.installed import versions
-from rayrdma.laboratory.checks.observation import Observation, Violation
-from rayrdma.laboratory.checks.registry import check, check_names
+from rayrdma.laboratory.checks.locate import locate_violation
+from rayrdma.laboratory.checks.observation import Observation
+from rayrdma.laboratory.checks.registry import NOT_REACHED, Checked, name_of, run_checks
 from rayrdma.laboratory.faults.plan import Fault, Restart
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.laboratory.simulator.engine import Choices
@@ -25,7 +26,7 @@ from rayrdma.model.trace import encode_trace
 
 from .folder import RunFolder
 from .replay import encode_replay
-from .result import DECIDED, DONE, UNKNOWN, Result, Round, judge, summarize_round
+from .result import DECIDED, DONE, UNKNOWN, CheckResult, Result, Round, judge, summarize_round
 
 SIMULATED = "simulated"
 RESULT, TRACE, REPLAY, DIAGRAM = "result.json", "trace.jsonl", "replay.json", "diagram.html"
@@ -77,7 +78,7 @@ class Recording:
         # Each entry is a round's summary, its scheduling choices, and its size in the trace file in bytes.
         self._recorded_rounds: list[tuple[Round, Choices | None, int]] = []
         self._last: Observation | None = None
-        self._violations: list[Violation] = []
+        self._checked: list[Checked] = []
 
     @property
     def rounds(self) -> int:
@@ -94,15 +95,18 @@ class Recording:
             True if the round decided or completed, so the run should continue.
         """
         with Watchdog():
-            violations = check(observation)
+            checked = run_checks(observation)
+        for position, earlier in enumerate(self._checked):
+            if checked[position].not_run == NOT_REACHED:  # one round that reaches the state is enough
+                checked[position] = earlier
         size = 0
         if self._storage is not None:
             with self._deferring_write_errors():
                 size = self._write(self._storage, observation)
         # A single append commits the round, so an interrupt leaves it either fully recorded or not recorded at all.
         self._recorded_rounds.append((summarize_round(observation, live=choices is None), choices, size))
-        self._last, self._violations = observation, violations
-        self.verdict, self.reason = judge(observation, violations, ended)
+        self._last, self._checked = observation, checked
+        self.verdict, self.reason = judge(observation, checked, ended)
         return self.verdict in (DECIDED, DONE)
 
     def result(self) -> Result:
@@ -142,8 +146,12 @@ class Recording:
                 for process, (made, verified) in (last.signatures if last is not None else {}).items()
             },
             promises=_guarantee_note(scenario),
-            checks=check_names(last) if last is not None else [],
-            violations=[str(violation) for violation in self._violations],
+            checks=[name_of(each.check) for each in self._checked if not each.not_run],
+            check_results=[
+                CheckResult(name_of(each.check), each.status, str(each.violation or each.not_run))
+                for each in self._checked
+            ],
+            violations=[str(each.violation) for each in self._checked if each.violation is not None],
             versions=versions(),
             topology=scenario.graph.name if scenario.graph is not None else None,
             names={
@@ -207,7 +215,12 @@ class Recording:
             from .diagram import page  # imported late: the many actors that import this module never draw
 
             made_by = (self.scenario, choices[-1]) if choices else None
-            drawn = page(self._last, result.verdict, result.reason, result.faults, result.rounds, made_by)
+            violated = next((each.check for each in self._checked if each.violation is not None), None)
+            with Watchdog():
+                at = None if violated is None else locate_violation(violated, self._last)
+            drawn = page(
+                self._last, result.verdict, result.reason, result.faults, result.rounds, made_by, violation_at=at
+            )
             self._folder.write(DIAGRAM, drawn.encode())
         self._folder.mark_latest()
 

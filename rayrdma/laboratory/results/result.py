@@ -6,18 +6,21 @@ The *causal depth* of a decision is the number of delays in the chain of events 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 import msgspec
 
 from rayrdma.installed import versions  # noqa: F401  (releases offered it here)
-from rayrdma.laboratory.checks.observation import Observation, Violation
-from rayrdma.laboratory.faults.listing import MAX_FULL_LIST, list_parties
+from rayrdma.laboratory.checks.observation import Observation
+from rayrdma.laboratory.checks.outcome import blocked, must_terminate
+from rayrdma.laboratory.checks.registry import Checked
+from rayrdma.laboratory.faults.listing import MAX_FULL_LIST, list_briefly, list_parties
 from rayrdma.model.tasks import Shortfall
 
 DECIDED, DONE, VIOLATED, BLOCKED, UNKNOWN = "decided", "done", "violated", "blocked", "unknown"
 EXIT_CODES = {DECIDED: 0, DONE: 0, VIOLATED: 1, BLOCKED: 2, UNKNOWN: 2}
+CUT_SHORT = "the run was cut short: it reached the limit of --max-events, or the play does not end with 'and so on'"
 
 
 class Round(msgspec.Struct, frozen=True):
@@ -45,6 +48,20 @@ class Round(msgspec.Struct, frozen=True):
     rounds_taken: int = 0
     refused_by_devices: dict[str, int] = {}
     slots: list[int] = []
+
+
+class CheckResult(msgspec.Struct, frozen=True):
+    """What became of one check in a run.
+
+    Attributes:
+        name: the name of the check's function, with spaces for underscores.
+        status: ``held``, ``violated`` or ``not run``.
+        reason: the violation, or why the check did not run. Empty if it held.
+    """
+
+    name: str
+    status: str
+    reason: str
 
 
 class Result(msgspec.Struct, frozen=True):
@@ -76,6 +93,7 @@ class Result(msgspec.Struct, frozen=True):
         queue_pairs: the total number of RDMA queue pairs from the processes to the memories.
         promises: a note if the injected faults are outside the protocol's guarantees; otherwise empty.
         checks: the names of the checks that were run.
+        check_results: every check of the protocol, also those that were not run, as of the last round.
         folder: the path of the run folder, or None if nothing was written.
         diagram: the path of the space-time diagram of the last round, or None if none was written.
     """
@@ -113,6 +131,7 @@ class Result(msgspec.Struct, frozen=True):
     machines: dict[str, list[str]] = {}
     needed: list[str] = []
     addresses: dict[str, str] = {}
+    check_results: list[CheckResult] = []
 
     @property
     def exit_code(self) -> int:
@@ -136,20 +155,24 @@ def summarize_round(observation: Observation, live: bool) -> Round:
     return Round(first.depth, seconds, first.process, len(delays), delays, observation.rounds_taken, refused, slots)
 
 
-def judge(observation: Observation, violations: list[Violation], ended: bool) -> tuple[str, str]:
+def judge(observation: Observation, checked: Sequence[Checked], ended: bool) -> tuple[str, str]:
     """Return the verdict on one round, and the reason for it.
 
     Args:
         ended: True if no further event was possible in the round; False if it was cut short.
     """
-    if violations:
+    if violations := [each.violation for each in checked if each.violation is not None]:
         return VIOLATED, str(violations[0])
-    if observation.undecided:
-        return BLOCKED, "; ".join(_describe_waits(observation.undecided))
+    if waits := blocked(observation):
+        return BLOCKED, "; ".join(_describe_waits(waits))
     if not ended:
-        return UNKNOWN, "the run was cut short: it reached its event limit, or the play does not end with 'and so on'"
+        return UNKNOWN, CUT_SHORT
+    if missed := [each for each in checked if each.is_required and each.not_run]:
+        return UNKNOWN, f"the check {missed[0].check.__name__} could not run: {missed[0].not_run}"
     if not observation.protocol.decides:
         return DONE, "every live process completed its work"
+    if not observation.decisions and not must_terminate(observation):
+        return DONE, "no process decided, and the problem requires no decision in this run"
     if not observation.decisions:
         return BLOCKED, "no process is left to decide"
     last = max(decided.slot for decided in observation.decisions)
@@ -158,7 +181,7 @@ def judge(observation: Observation, violations: list[Violation], ended: bool) ->
     values = sorted({repr(decided.value) for decided in observation.decisions})
     absent = "".join(f"; {each}" for each in _describe_absences(observation.absent))
     decided = f"{len(observation.decisions)} of {observation.n} processes decided"
-    return DECIDED, f"{decided} {' and '.join(values)}{absent}"
+    return DECIDED, f"{decided} {list_briefly(values, ' and ')}{absent}"
 
 
 MAX_LISTED_WAITERS = 5

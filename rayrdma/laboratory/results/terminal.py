@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterator
 
 from rich.console import Console
 
+from rayrdma.laboratory.checks.registry import HELD, NOT_RUN
 from rayrdma.laboratory.faults.listing import MAX_FULL_LIST, list_briefly, list_faults, list_parties
 from rayrdma.terminal import REDIRECTED_WIDTH_COLUMNS, console, grid, print_indented, show_facts
 
@@ -18,6 +20,7 @@ from .result import BLOCKED, DECIDED, DONE, UNKNOWN, VIOLATED, Result
 __all__ = ["COLOURS", "REDIRECTED_WIDTH_COLUMNS", "console", "grid", "print_indented", "show_facts", "show_result"]
 
 COLOURS = {DECIDED: "green", DONE: "green", VIOLATED: "red", BLOCKED: "yellow", UNKNOWN: "yellow"}
+MAX_NAMED_CHECKS = 3
 _ABSENCES = re.compile(r"; ((?:p\d+|each of \d[^;]*) (?:was cut off|is on a machine)[^'\"]*)$")
 """The end of a reason that names the correct processes for which a round did not wait."""
 
@@ -76,12 +79,26 @@ def _result_rows(result: Result) -> Iterator[tuple[str, str]]:
     if result.queue_pairs:
         carriers.append(f"{result.queue_pairs} queue pairs")
     yield "transports", f"{', '.join(carriers)}; messages {result.messages}"
-    if not result.violations:
-        yield "checks", f"all {len(result.checks)} hold"
+    yield from _check_rows(result)
     if result.folder is not None:
         yield "folder", full_path(result.folder)
     if result.diagram is not None:
         yield "diagram", full_path(result.diagram)
+
+
+def _check_rows(result: Result) -> Iterator[tuple[str, str]]:
+    """Yield how many checks hold, and why each of the others did not run."""
+    counts = Counter(each.status for each in result.check_results)
+    if counts[HELD] == counts.total():
+        yield "checks", f"all {counts[HELD]} hold" if counts else "none has run"
+        return
+    yield "checks", ", ".join(f"{counts[status]} {status}" for status in (VIOLATED, HELD, NOT_RUN) if counts[status])
+    by_reason: dict[str, list[str]] = {}
+    for each in result.check_results:
+        if each.status == NOT_RUN:
+            by_reason.setdefault(each.reason, []).append(each.name)
+    for reason, names in by_reason.items():
+        yield NOT_RUN, f"{', '.join(names) if len(names) <= MAX_NAMED_CHECKS else f'{len(names)} checks'}: {reason}"
 
 
 def _decision_rows(result: Result) -> Iterator[tuple[str, str]]:

@@ -15,10 +15,11 @@ import msgspec
 from rayrdma.laboratory.checks.observation import Observation
 from rayrdma.laboratory.faults.network import Network
 from rayrdma.laboratory.faults.plan import Crash, Partition, Pause, Restart
+from rayrdma.laboratory.inputs.event_limit import EVENT_LIMIT
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.errors import UsageError
 
-from .kernel import EVENT_LIMIT, Kernel
+from .kernel import Kernel
 from .run import fault_had_effect, observe
 from .schedule import Adversary, Constant, Jitter, OmegaOutput, PartitionedSchedule, Recorded, Recorder, Schedule
 from .stepper import ReplayChoices, ScriptedOmega, Stepper
@@ -36,7 +37,7 @@ class Choices(msgspec.Struct, frozen=True, omit_defaults=True):
         leaderships, stabilises, detection: Omega's outputs, when it becomes accurate, and its crash detection delay.
         order: if a chooser picked the events one by one, the position that it picked each time; all delays are then 1.
             None if the delays decided the order.
-        events: the maximum number of events to replay when ``order`` is set.
+        events: the maximum number of events in the round.
     """
 
     delays: list[int]
@@ -132,10 +133,10 @@ def simulate(
                 choices = recorded[round]
                 kernel.run_with_chooser(ReplayChoices(choices.order or ()), choices.events)
             else:
-                kernel.run()
-                choices = Choices(
-                    recorder.delays, list(recorder.leaderships()), recorder.stabilises, recorder.detection
-                )
+                limit = scenario.event_limit if recorded is None else recorded[round].events
+                kernel.run(limit)
+                leaderships = list(recorder.leaderships())
+                choices = Choices(recorder.delays, leaderships, recorder.stabilises, recorder.detection, events=limit)
             observation: Observation = observe(kernel)
             missing = [fault for fault in missing if not fault_had_effect(fault, kernel)]
         yield SimulatedRound(observation, choices, kernel.quiescent, kernel.events, missing)

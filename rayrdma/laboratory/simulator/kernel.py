@@ -19,10 +19,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from functools import partial
 from heapq import heappop, heappush
 from typing import Any
 
 from rayrdma.laboratory.faults.plan import Byzantine, Crash, Fault, Restart
+from rayrdma.laboratory.inputs.event_limit import EVENT_LIMIT
 from rayrdma.model.errors import ProtocolError
 from rayrdma.model.graph import Graph
 from rayrdma.model.memory import Memory
@@ -34,6 +36,7 @@ from rayrdma.model.operations import (
     WRITE,
     WRITE_RANGE,
     Operation,
+    map_stored_values,
 )
 from rayrdma.model.outcomes import NAK
 from rayrdma.model.protocol import Protocol, create_protocol, read_message
@@ -47,8 +50,6 @@ from .omega import SimulatedOmega
 from .process import ByzantineProcess, Engine, SimulatedProcess
 from .schedule import LOST, Schedule
 from .world import DELIVERY, EFFECT, FAULT, World
-
-EVENT_LIMIT = 1_000_000
 
 
 class Kernel(Engine):
@@ -176,13 +177,16 @@ class Kernel(Engine):
         """Return the live, correct processes that have not finished.
 
         Normally a process has finished when it has decided. If the protocol has clients or makes no decisions, a
-        process has finished when it is `settled`. Restarted processes are never returned: they may find that all others
-        are done, so they need not decide.
+        process has finished when it is `settled`, and in the second case also when it has returned. Restarted processes
+        are never returned: they may find that all others are done, so they need not decide.
         """
         live = (process for process in self.processes if not (process.crashed or process.byzantine or process.restarts))
-        if self.protocol.clients or not self.protocol.decides:
+        if self.protocol.clients:
             return [process for process in live if not self.settled(process.id)]
-        return [process for process in live if not process.decided]
+        undecided = [process for process in live if not process.decided]
+        if self.protocol.decides:
+            return undecided
+        return [process for process in undecided if not (self.settled(process.id) or self._started[process.id].done)]
 
     def settled(self, process: int) -> bool:
         """Return whether the process knows that it will never decide, so that it does not count as blocked."""
@@ -205,21 +209,13 @@ class Kernel(Engine):
         if operation.kind is WRITE:
             # A process usually writes one value to many memories, so encode and validate the value only once.
             if operation.argument is not self._written or operation.region != self._written_to:
-                # Encoding checks that the value fits the register, as on a real transport. A Byzantine write is decoded
-                # again, so that readers never see a value that no correct process could have written.
-                region = process.regions[operation.region]
-                data = region.encode(operation.argument)
-                self._read_back = (
-                    self._decode_byzantine_write(region, data) if process.byzantine else operation.argument
-                )
+                self._read_back = self._as_stored(process, process.regions[operation.region], operation.argument)
                 # Update the cache only now, so that a value that does not fit is never cached.
                 self._written, self._written_to = operation.argument, operation.region
             operation.argument = self._read_back
-        elif operation.kind is COMPARE_AND_SWAP:
-            process.regions[operation.region].encode(operation.argument[1])
-        elif operation.kind is WRITE_RANGE:
-            for value in operation.argument:
-                process.regions[operation.region].encode(value)
+        elif (operation.kind is COMPARE_AND_SWAP or operation.kind is WRITE_RANGE) and not process.skips_decoding:
+            store = partial(self._as_stored, process, process.regions[operation.region])
+            operation.argument = map_stored_values(operation.kind, operation.argument, store)
         # A real process would poll the memory continuously instead of sleeping until it changes. A read that it issues
         # on waking therefore counts as already in flight, and gets a head start of one delay.
         local = not process.delays_of(operation)
@@ -260,8 +256,14 @@ class Kernel(Engine):
             self.trace.append(Responded(self.now, process.id, memory, number, response, operation.depth))
         process._respond(operation, response)
 
-    def _decode_byzantine_write(self, region: Region, data: bytes) -> Any:
-        """Return the value that a reader decodes from ``data``. Cached, as Byzantine processes repeat their writes."""
+    def _as_stored(self, process: SimulatedProcess, region: Region, value: Any) -> Any:
+        """Check that a value fits its register, as a real transport does, and return what a reader will get.
+
+        A Byzantine value is decoded again, so that readers never see one that no correct process could have written.
+        """
+        data = region.encode(value)
+        if not process.byzantine:
+            return value
         written = region.name, data
         if written not in self._decoded_byzantine_writes:
             self._decoded_byzantine_writes[written] = region.value_of(data)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Mapping, Sequence
-from copy import deepcopy
 from typing import Any
 
 from rayrdma.laboratory.faults.plan import After, Crash
@@ -15,7 +14,7 @@ from rayrdma.model.operations import Operation
 from rayrdma.model.process import Process
 from rayrdma.model.regions import Record, Region
 from rayrdma.model.signatures import Signatures
-from rayrdma.model.trace import Noted, Refused
+from rayrdma.model.trace import Noted, Refused, snapshot_note
 from rayrdma.model.waits import Change, Sleep, Watch
 
 from .keys import identities
@@ -61,6 +60,8 @@ class SimulatedProcess(Process):
     """A process whose operations are events of a kernel."""
 
     byzantine = False
+    skips_decoding = False
+    """Whether the values of its swaps and range writes reach readers as they are, as in replay files up to 0.4.0."""
 
     def __init__(
         self,
@@ -116,9 +117,7 @@ class SimulatedProcess(Process):
 
     def note(self, what: str, value: Any) -> None:
         if self._kernel.trace is not None:
-            # Copy a mutable value, because the protocol may change it after it is traced.
-            kept = deepcopy(value) if isinstance(value, list | dict | set) else value
-            self._kernel.trace.append(Noted(self._kernel.now, self.id, what, kept))
+            self._kernel.trace.append(Noted(self._kernel.now, self.id, what, snapshot_note(value)))
 
     def refuse(self, liar: int, why: str) -> None:
         if self._kernel.trace is not None:

@@ -12,6 +12,7 @@ from .kernel import Kernel
 
 BACKGROUND_EVENTS = Crashed | Paused | Resumed | LeaderChanged
 """Trace events that occur even if no process is active any more, and so do not show that the run was in progress."""
+NO_TRACE = dict.fromkeys(("trace", "log"), "the run was not traced")
 
 
 def observe(kernel: Kernel) -> Observation:
@@ -33,6 +34,8 @@ def observe(kernel: Kernel) -> Observation:
         survivors=frozenset(up if at_rest else ()),
         signatures=kernel.signatures(),
         rounds_taken=kernel.rounds_taken(),
+        crashed=frozenset(process.id for process in kernel.processes if process.crashed or process.restarts),
+        unknown=NO_TRACE if kernel.trace is None else {},
     )
 
 

@@ -17,9 +17,10 @@ from collections.abc import Callable, Sequence
 from heapq import heappop
 from typing import Any
 
+from rayrdma.laboratory.inputs.event_limit import EVENT_LIMIT
 from rayrdma.model.protocol import Protocol
 
-from .kernel import EVENT_LIMIT, Kernel
+from .kernel import Kernel
 from .schedule import Constant, OmegaOutput
 
 Entry = tuple[int, int, Any, Any]

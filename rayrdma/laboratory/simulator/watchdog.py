@@ -23,7 +23,7 @@ from contextlib import ExitStack
 from types import FrameType, TracebackType
 from typing import ParamSpec, TypeVar
 
-from rayrdma.laboratory.checks.registry import run_check
+from rayrdma.laboratory.checks.registry import call_check
 from rayrdma.model.errors import NotGivingWay
 from rayrdma.model.source_location import Line, is_protocol_frame, protocol_source_location
 from rayrdma.model.tasks import Task
@@ -40,7 +40,7 @@ MAX_EVENTS_PER_STEP = 500_000
 """The maximum number of events that one step may schedule. More would exhaust RAM before the step times out."""
 CHECK_TIMEOUT_S = 30.0
 """The time in seconds that a user-defined check may take on one run."""
-_ENGINE = {method.__code__ for method in (Kernel.run, Stepper.run_with_chooser, Kernel._begin, Kernel.close, run_check)}
+_ENGINE = {each.__code__ for each in (Kernel.run, Stepper.run_with_chooser, Kernel._begin, Kernel.close, call_check)}
 _TASK = {method.__code__ for method in (Task.step, Task.fence)}
 
 
@@ -112,7 +112,7 @@ class Watchdog:
             return
         self._samples += 1
         seconds = self._samples * STEP_TIMEOUT_S / SAMPLES_PER_TIMEOUT
-        if step.f_back.f_code is run_check.__code__:
+        if step.f_back.f_code is call_check.__code__:
             if seconds >= CHECK_TIMEOUT_S and any(map(is_protocol_frame, lines)):
                 raise _Stuck(
                     f"the check {step.f_code.co_name} has not returned after {seconds:.3g} s "

@@ -14,7 +14,8 @@ import pytest
 from rich.console import Console
 
 from rayrdma.actors.laboratory.host.process_group import ProcessGroup
-from rayrdma.actors.laboratory.wiring import InstanceReport, Wiring, observe
+from rayrdma.actors.laboratory.observing import RoundRecord, observe
+from rayrdma.actors.laboratory.wiring import InstanceReport, Wiring
 from rayrdma.laboratory.faults.byzantine import BEHAVIOURS
 from rayrdma.laboratory.faults.plan import Byzantine
 from rayrdma.laboratory.inputs.scenario import Scenario
@@ -112,7 +113,8 @@ def test_the_result_adds_up_what_was_refused_to_byzantine_processes_too(
     scenario = Scenario(Knocking, ("v0", "v1", "v2"), faults=(Byzantine(2, BEHAVIOURS["grab"]),), rounds=len(refused))
     with Recording(scenario, "ray", None) as recording:
         for counts in refused:
-            recording.add(observe(scenario, [report(process, count) for process, count in enumerate(counts)]))
+            reports = [report(process, count) for process, count in enumerate(counts)]
+            recording.add(observe(scenario, RoundRecord(reports)))
     result = recording.result()
     shown = io.StringIO()
     show_result(Console(file=shown, width=120), result)

@@ -8,7 +8,7 @@ from rayrdma.laboratory.checks.model import MODEL
 from rayrdma.laboratory.checks.observation import Observation, Violation
 from rayrdma.laboratory.checks.outcome import OUTCOME
 from rayrdma.laboratory.checks.protected_memory_paxos import PROTECTED_MEMORY_PAXOS
-from rayrdma.laboratory.checks.registry import check, check_names, checks_for
+from rayrdma.laboratory.checks.registry import check, checks_for, run_checks
 from rayrdma.protocols import ProtectedMemoryPaxos
 
 from .story import Plain, Story
@@ -38,7 +38,7 @@ def test_a_protocol_may_bring_checks_of_its_own() -> None:
     story = Story(WithItsOwn)
     story.decide(0, "v0")
     assert check(story.observation()) == [Violation("no zeroes", "there is one")]
-    assert check_names(story.observation())[-1] == "no zeroes"
+    assert run_checks(story.observation())[-1].check is no_zeroes
 
 
 def test_a_derived_protocol_keeps_what_it_inherits_unless_it_says_what_is_left() -> None:
@@ -63,15 +63,15 @@ def test_each_check_names_its_first_violation() -> None:
     assert [violation.check for violation in check(story.observation())] == ["agreement", "validity", "integrity"]
 
 
-def test_without_a_trace_only_the_outcome_is_checked() -> None:
+def test_without_a_trace_the_outcome_and_the_declared_checks_run() -> None:
     story = Story(WithItsOwn)
     story.write(2, 0, "nobody may")
     story.decide(0, "v0")
     traced = story.observation()
     untraced = dataclasses.replace(traced, trace=None)
     assert len(check(traced)) > 1
-    assert check(untraced) == []
-    assert check_names(untraced) == ["agreement", "validity", "integrity"]
+    assert check(untraced) == [Violation("no zeroes", "there is one")]
+    assert [each.check for each in run_checks(untraced) if not each.not_run] == [*OUTCOME, no_zeroes]
 
 
 def test_a_blocked_run_violates_nothing() -> None:

@@ -22,7 +22,8 @@ from typing import Any
 from rayrdma.actors.laboratory.devices import shared_device, why_no_device
 from rayrdma.actors.laboratory.host.process_group import ProcessGroup
 from rayrdma.actors.laboratory.memory_layout import MemoryLayout
-from rayrdma.actors.laboratory.wiring import InstanceReport, Wiring, observe
+from rayrdma.actors.laboratory.observing import RoundRecord, observe
+from rayrdma.actors.laboratory.wiring import InstanceReport, Wiring
 from rayrdma.laboratory.checks.observation import Observation
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.transports.verbs.agent import VerbsMemory
@@ -273,7 +274,7 @@ class Fleet:
         others = {process: fork for process, fork in self._live().items() if process in lawless}
         self._ask(others, "end_round", instance)
         reports |= self._ask(others, "reports")
-        return observe(self.scenario, [report for each in reports.values() for report in each])
+        return observe(self.scenario, RoundRecord([report for each in reports.values() for report in each]))
 
     def looks(self) -> dict[int, dict[str, Any]]:
         """What the connections of each live process know about themselves."""

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 from rayrdma.laboratory.checks.goals import goals_met
 from rayrdma.laboratory.checks.observation import Observation, Violation
+from rayrdma.laboratory.checks.outcome import blocked, has_own_termination
 from rayrdma.laboratory.checks.registry import check, has_invariants
 from rayrdma.laboratory.faults.misfit import BehaviourMisfit
 from rayrdma.laboratory.faults.plan import Crash, LostCompletion
@@ -23,7 +24,7 @@ from rayrdma.laboratory.simulator.schedule import OmegaOutput, Schedule
 from rayrdma.laboratory.simulator.stepper import Chooser, ReplayChoices, ScriptedOmega, Stepper, choose_first
 from rayrdma.laboratory.simulator.watchdog import Watchdog
 from rayrdma.model.errors import ProtocolError, ValueTooLarge
-from rayrdma.model.protocol import tolerated_failures
+from rayrdma.model.protocol import Protocol, tolerated_failures
 from rayrdma.model.trace import Event, encode_trace
 
 MAX_CASE_EVENTS = 20_000
@@ -39,6 +40,15 @@ PROTOCOL_ERROR_CHECK = "protocol"
 """The check name under which a `ProtocolError` or an oversized value is reported. Either one ends the run."""
 
 
+def requires_termination(protocol: type[Protocol]) -> bool:
+    """Return whether a search reports a process that waits for ever.
+
+    Byzantine-tolerant consensus promises no decision after an adversarial schedule: its timeouts and broadcasts are
+    bounded in number, and one process may stay a view ahead of the others.
+    """
+    return not protocol.byzantine or has_own_termination(protocol)
+
+
 class TraceAwareChooser:
     """A base class for choosers that need the trace so far, as well as the pending events. `Case.run` sets it."""
 
@@ -52,14 +62,12 @@ class _ShortRunStepper(Stepper):
     `MIN_SHORT_RUN_EVENTS` events have happened.
     """
 
-    all_decided = False
-
     def decided(self, process: SimulatedProcess) -> None:
         super().decided(process)
         if not (process.slot or self.undecided()) and (
             len(self.numbers) >= MIN_SHORT_RUN_EVENTS or not has_invariants(self.protocol)
         ):
-            self.all_decided, self.event_limit = True, 0
+            self.event_limit = 0
 
 
 @dataclass(frozen=True)
@@ -103,22 +111,21 @@ class Case:
             wrong, misfit = [], error
         except (ProtocolError, ValueTooLarge) as error:
             wrong = [Violation(PROTOCOL_ERROR_CHECK, str(error))]
-        ended = stepper.quiescent or (isinstance(stepper, _ShortRunStepper) and stepper.all_decided)
+        # A protocol that keeps helping the others is never quiescent, but it has terminated once all have decided.
+        ended = stepper.quiescent or (observation is not None and not stepper.undecided())
         return CaseResult(tuple(stepper.choices), stepper.numbers, observation, tuple(wrong), goals, ended, misfit)
 
     def _find_violations(self, stepper: Stepper, observation: Observation) -> list[Violation]:
         wrong = check(observation, model=self.scenario.seed % SEEDS_PER_MODEL_CHECK == 0)
-        # Byzantine-tolerant protocols are exempt from the check for undecided processes, because they promise no
-        # decision after an adversarial schedule: their timeouts and broadcasts are bounded in number, and one process
-        # may stay a view ahead of the others.
-        if not wrong and self.scenario.protocol.clients and not stepper.quiescent:
+        protocol = self.scenario.protocol
+        if not wrong and protocol.clients and not stepper.quiescent:
             wrong.append(Violation("termination", f"clients are still waiting after {stepper.events} events"))
-        if not wrong and observation.undecided and not self.scenario.protocol.byzantine and self._is_tolerated():
-            for process, wait in observation.undecided.items():
+        if not wrong and observation.undecided and requires_termination(protocol) and self._is_tolerated():
+            for process, wait in blocked(observation).items():
                 if not stepper.settled(process):
                     message = f"p{process} never decides: it waits for ever ({wait})"
                     if self.scenario.faults:
-                        message += f", although {self.scenario.protocol.name} claims to tolerate these failures"
+                        message += f", although {protocol.name} claims to tolerate these failures"
                     wrong.append(Violation("termination", message))
         return wrong
 
@@ -160,7 +167,7 @@ class CaseResult:
         observation: the input of the checks. None if a protocol error or a ``misfit`` aborted the run.
         wrong: the violations found. A correct protocol has none while the failures are within its tolerance.
         goals: the names of the coverage goals that the run met.
-        ended: whether the run finished: no event was left, or it was a short run and all correct processes decided.
+        ended: whether the run finished: no event was left, or no correct process had work left.
         misfit: the error that aborted the run if a built-in Byzantine behaviour does not fit the protocol.
     """
 

@@ -6,6 +6,7 @@ a function that picks which pending event of the simulator happens next.
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -72,7 +73,7 @@ PROCESS_OPERATIONS = ("operation", "read", "write", "permission", "swap", "send"
 MAX_FAULT_TIME_DELAYS = 100
 """The upper bound, in delays, of random times: when a fault starts, how long it lasts, and when Omega stabilises."""
 MAX_RUN_EVENTS = 2_000
-"""The maximum number of events in a run. Protocols with clients get ten times as many."""
+"""The maximum number of events in a run of the usual size. Protocols with clients get ten times as many."""
 FAULT_KIND_PROBABILITIES = {BYZANTINE: 0.75}
 """The probability that a seed enables a kind of fault, for the kinds that do not use the default of 0.5.
 
@@ -88,12 +89,36 @@ the order in which they are due.
 """
 
 
+class ChosenAttacks(str):
+    """The Byzantine kind of fault, restricted to classes that need not be loadable from a file."""
+
+    behaviours: Sequence[type[Behaviour]]
+
+
 @dataclass(frozen=True)
 class Shape:
-    """The size of a system."""
+    """The size of a system.
+
+    Attributes:
+        graph: its shared-memory graph. If None, a protocol that needs one gets a random one in each run.
+        events: the maximum number of events in a run. If None, the limit grows with the system.
+        has_many_faults: whether as many processes may fail as the protocol tolerates, and not just one.
+    """
 
     n: int
     memories: int
+    graph: Graph | None = None
+    events: int | None = None
+    has_many_faults: bool = False
+
+    def growth(self, protocol: type[Protocol]) -> int:
+        """Return by which factor a run is longer than one of the protocol's usual size."""
+        usual = shapes_of(protocol)[-1]
+        return math.ceil(self.n * (self.n + self.memories) / (usual.n * (usual.n + usual.memories)))
+
+    def event_limit(self, protocol: type[Protocol]) -> int:
+        """Return the maximum number of events in a run."""
+        return self.events or MAX_RUN_EVENTS * (10 if protocol.clients else 1) * self.growth(protocol)
 
 
 def shapes_of(protocol: type[Protocol]) -> list[Shape]:
@@ -171,10 +196,10 @@ def draw(
         memories,
         tuple(_faults(rng, protocol, shape, tolerance, enabled)),
         seed,
-        graph=_graph(rng, n) if protocol.needs_graph else None,
+        graph=(shape.graph or _graph(rng, n)) if protocol.needs_graph else None,
     )
     last = leaderships[-1].time if leaderships else 0
-    steps, longer = (10 * MAX_RUN_EVENTS, 4) if protocol.clients else (MAX_RUN_EVENTS, 1)
+    steps = shape.event_limit(protocol)
     case = Case(
         scenario,
         tuple(leaderships),
@@ -185,7 +210,7 @@ def draw(
         storm = Storm(seed, shape.n, memories, leaders=n)
         faults = tuple(_long_running_faults(rng, tolerance, n, memories, enabled, storm.stabilises))
         return Draw(replace(case, scenario=replace(scenario, faults=faults)), choose_first, storm, enabled)
-    length = longer * rng.choice(ADVERSARIAL_PREFIX_EVENTS)
+    length = rng.choice(ADVERSARIAL_PREFIX_EVENTS) * (4 if protocol.clients else 1) * shape.growth(protocol)
     match how:
         case "reigns":
             drawn = draw_reigns(rng, n, memories)
@@ -281,18 +306,26 @@ def _partition(rng: random.Random, choose: Chooser, shape: Shape, length: int, k
 def _faults(
     rng: random.Random, protocol: type[Protocol], shape: Shape, tolerance: Failures, kinds: Sequence[str]
 ) -> Iterator[Fault]:
-    """Yield random faults that the protocol tolerates. At most one process crashes, restarts or is Byzantine."""
+    """Yield random faults that the protocol tolerates."""
     victim = rng.randrange(shape.n - protocol.clients)
+
+    def with_others(first: int) -> list[int]:
+        if not shape.has_many_faults:
+            return [first]
+        others = [process for process in range(shape.n - protocol.clients) if process != first]
+        # Half of the runs are at the bound, where most bugs are.
+        count = rng.choice((tolerance.processes, rng.randint(1, tolerance.processes)))
+        return [first, *rng.sample(others, min(count - 1, len(others)))]
+
     if behaviours := behaviours_of(protocol, kinds):
         behaviour = _behaviour(rng, behaviours)
-        yield Byzantine(
-            0 if behaviour.leads else victim if behaviour.leads is False else rng.choice((0, victim)), behaviour
-        )
+        first = 0 if behaviour.leads else victim if behaviour.leads is False else rng.choice((0, victim))
+        yield from (Byzantine(process, behaviour) for process in with_others(first))
     elif "restart" in kinds:
         for _ in range(rng.randint(1, 3)):
             yield Restart(victim, rng.randrange(MAX_FAULT_TIME_DELAYS))
     elif "crash" in kinds:
-        yield Crash(process=victim, at=_crash_trigger(rng))
+        yield from (Crash(process=process, at=_crash_trigger(rng)) for process in with_others(victim))
     failures = [kind for kind in ("memory-crash", "lost-completion") if kind in kinds]
     if failures:
         for memory in rng.sample(range(shape.memories), rng.randint(1, tolerance.memories)):
@@ -343,6 +376,8 @@ def behaviours_of(protocol: type[Protocol], kinds: Sequence[str]) -> Sequence[ty
     kind = next((kind for kind in kinds if kind.startswith(BYZANTINE)), None)
     if kind is None or not protocol.byzantine:
         return []
+    if isinstance(kind, ChosenAttacks):
+        return kind.behaviours
     if named := kind.partition(":")[2]:
         return [resolve_behaviour(name) for name in named.split(",")]
     return attacks_on(protocol)

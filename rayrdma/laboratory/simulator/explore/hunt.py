@@ -11,6 +11,7 @@ from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 
 from rayrdma.laboratory.checks.observation import Violation
+from rayrdma.laboratory.inputs.event_limit import EVENT_LIMIT
 from rayrdma.laboratory.simulator.determinism import check_deterministic
 from rayrdma.laboratory.simulator.stepper import ReplayEventOrder
 from rayrdma.laboratory.simulator.watchdog import Watchdog
@@ -21,6 +22,8 @@ from .draw import EXPLORED_FAULT_KINDS, Draw, Shape, draw
 
 SEEDS_PER_DETERMINISM_CHECK = 100
 """One seed in this many is run twice to check determinism, even if it violates nothing."""
+ENDLESS_FACTOR = 20
+"""A run without faults counts as endless if it does not finish within this multiple of its limit."""
 FULL_RUNS_PER_CYCLE, FULL_RUN_CYCLE_SEEDS = 5, 50
 """Of every `FULL_RUN_CYCLE_SEEDS` seeds of a Byzantine-tolerant protocol, the first `FULL_RUNS_PER_CYCLE` run to the
 end. The rest stop at the last decision, which saves time.
@@ -57,8 +60,8 @@ class Tally:
     Attributes:
         schedules: the number of runs.
         events: the total number of events in all runs.
-        ended: the number of runs that finished before the event limit, because no event was pending or because they
-            stopped at their last decision.
+        ended: the number of runs that finished, because no event was pending or no correct process had work left.
+        endless: the seed of a run without faults that did not finish even with a much higher limit, and that limit.
         goals: the number of runs that met each coverage goal.
         findings: the failing runs by seed. None means that the event choices alone did not reproduce the failure.
         untold: the violations of the seeds whose finding is None.
@@ -72,6 +75,7 @@ class Tally:
     findings: dict[int, Finding | None] = field(default_factory=dict)
     untold: dict[int, tuple[Violation, ...]] = field(default_factory=dict)
     skipped: dict[str, str] = field(default_factory=dict)
+    endless: tuple[int, int] | None = None
 
     def __iadd__(self, other: Tally) -> Tally:
         self.schedules += other.schedules
@@ -81,6 +85,7 @@ class Tally:
         self.findings |= other.findings
         self.untold |= other.untold
         self.skipped = other.skipped | self.skipped
+        self.endless = self.endless or other.endless
         return self
 
 
@@ -95,6 +100,7 @@ def hunt(
     enough: int = 1,
     only: Container[str] | None = None,
     events: int | None = None,
+    seeks_endless: bool = False,
 ) -> Tally:
     """Run and check each seed, and return the tally.
 
@@ -103,6 +109,7 @@ def hunt(
         enough: the number of findings at which to stop.
         only: the names of the checks whose violations count as findings. None means all checks.
         events: the maximum number of events in a run. None keeps the limit that `draw` sets.
+        seeks_endless: whether to continue each run without faults that is cut short, until one is endless.
 
     Raises:
         ProtocolError: the protocol is not deterministic. All failing runs and a sample of the others are run twice to
@@ -124,6 +131,13 @@ def hunt(
                 # Choosers are stateful, so the second run needs a fresh draw.
                 again = draw(protocol, seed, strategy, kinds, shape, events).run()
                 check_deterministic(protocol, seed, course.lines(), again.lines())
+            is_open = not (course.ended or course.wrong or drawn.case.scenario.faults)
+            if is_open and seeks_endless and tally.endless is None:
+                drawn = draw(protocol, seed, strategy, kinds, shape, events)
+                drawn = replace(drawn, case=replace(drawn.case, events=_longer_limit(drawn.case.events)))
+                course = drawn.run()
+                if not (course.ended or course.wrong):
+                    tally.endless = seed, drawn.case.events
             tally.schedules += 1
             tally.events += len(course.numbers)
             tally.ended += course.ended
@@ -139,6 +153,10 @@ def hunt(
             if time.monotonic() > until:
                 break
     return tally
+
+
+def _longer_limit(events: int) -> int:
+    return max(events, min(ENDLESS_FACTOR * events, EVENT_LIMIT))
 
 
 def reproduce_from_choices(drawn: Draw, course: CaseResult) -> Finding | None:

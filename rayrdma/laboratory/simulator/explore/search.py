@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import Any
 
 from rayrdma.clusters.capacity import processors
 from rayrdma.laboratory.simulator.determinism import TraceLines, check_deterministic
@@ -78,6 +79,7 @@ class Search:
         seed: the first seed to try.
         jobs: the number of worker processes. None means one per core.
         enough: the number of findings at which the search stops.
+        shape: the system to search. None draws one of the protocol's small systems for each seed.
     """
 
     protocol: type[Protocol]
@@ -86,6 +88,7 @@ class Search:
     seed: int = 0
     jobs: int | None = None
     enough: int = 1
+    shape: Shape | None = None
 
     def __post_init__(self) -> None:
         if self.strategy not in STRATEGIES:
@@ -132,8 +135,10 @@ class Search:
 
     def _search_in_process(self, seeds: range, end: float) -> Iterator[Tally]:
         """Search in this process, and yield the tally of each chunk of seeds."""
+        endless = None
         while seeds:
-            tally = self._hunt(seeds, end)
+            tally = self._hunt(seeds, end, endless is None)
+            endless = endless or tally.endless
             yield tally
             seeds = seeds[tally.schedules :]
 
@@ -144,38 +149,52 @@ class Search:
         over sets in a different order, so the comparison exposes protocols that depend on set order.
         """
 
+        # The workers get the protocol in their own way.
+        settings = {name: value for name, value in vars(self).items() if name != "protocol"}
+        endless = None
+
         def begin(part: range) -> Future[Tally]:
             seconds = max(0.0, end - time.monotonic())
-            return workers.begin(_chunk, self.protocol, self.strategy, self.kinds, self.enough, part, seconds)
+            return workers.begin(_chunk, self.protocol, settings, part, seconds, endless is None)
 
-        worker_run = workers.begin(_first_seed_lines_in_worker, self.protocol, self.strategy, self.kinds, self.seed)
+        worker_run = workers.begin(_first_seed_lines_in_worker, self.protocol, settings)
         in_flight = {begin(part): part for job in range(workers.count) if (part := seeds[job :: workers.count])}
         check_deterministic(self.protocol, self.seed, first, workers.result(worker_run))
         while in_flight:
             done, _ = wait(in_flight, return_when=FIRST_COMPLETED)
             for future in done:
                 part, tally = in_flight.pop(future), workers.result(future)
+                endless = endless or tally.endless
                 yield tally
                 if rest := part[tally.schedules :]:
                     in_flight[begin(rest)] = rest
 
     def _first_seed_lines(self) -> TraceLines:
-        return draw(self.protocol, self.seed, self.strategy, self.kinds).run().lines()
+        return draw(self.protocol, self.seed, self.strategy, self.kinds, self.shape).run().lines()
 
-    def _hunt(self, seeds: range, end: float) -> Tally:
+    def _hunt(self, seeds: range, end: float, seeks_endless: bool) -> Tally:
         deadline = min(end, time.monotonic() + CHUNK_DURATION_S)
-        return hunt(self.protocol, seeds, self.strategy, self.kinds, until=deadline, enough=self.enough)
+        return hunt(
+            self.protocol,
+            seeds,
+            self.strategy,
+            self.kinds,
+            self.shape,
+            until=deadline,
+            enough=self.enough,
+            seeks_endless=seeks_endless,
+        )
 
     def smallest(self, finding: Finding, seconds: float) -> Finding:
         """Return the smallest run found that violates the same check as ``finding``.
 
-        The candidates are ``finding`` and new findings in systems of every size. Each is shrunk.
+        The candidates are ``finding`` and new findings in every system of the search. Each is shrunk.
 
         Args:
             seconds: the time limit. Half of it goes to the search for new findings.
         """
         began = time.monotonic()
-        found, shapes = [end_early(finding)], shapes_of(self.protocol)
+        found, shapes = [end_early(finding)], [self.shape] if self.shape else shapes_of(self.protocol)
         for number, shape in enumerate(shapes, 1):
             found += self._shorter(found[0], shape, began + seconds / 2 * number / len(shapes))
         shrunk = [finding]
@@ -228,13 +247,12 @@ def _reading_size(finding: Finding) -> tuple[int, ...]:
 
 
 def _chunk(
-    protocol: type[Protocol], strategy: str, kinds: Sequence[str], enough: int, seeds: range, seconds: float
+    protocol: type[Protocol], settings: dict[str, Any], seeds: range, seconds: float, seeks_endless: bool
 ) -> Tally:
     """Search ``seeds`` for up to ``seconds``, and return the tally. Runs in a worker process."""
-    search = Search(protocol, strategy, kinds, enough=enough)
-    return search._hunt(seeds, time.monotonic() + seconds)
+    return Search(protocol, **settings)._hunt(seeds, time.monotonic() + seconds, seeks_endless)
 
 
-def _first_seed_lines_in_worker(protocol: type[Protocol], strategy: str, kinds: Sequence[str], seed: int) -> TraceLines:
+def _first_seed_lines_in_worker(protocol: type[Protocol], settings: dict[str, Any]) -> TraceLines:
     """Run one seed and return its trace lines, for the determinism check. Runs in a worker process."""
-    return Search(protocol, strategy, kinds, seed)._first_seed_lines()
+    return Search(protocol, **settings)._first_seed_lines()

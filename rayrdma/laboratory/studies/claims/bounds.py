@@ -18,7 +18,7 @@ from typing import Any
 import msgspec
 
 from rayrdma.laboratory.checks.observation import Observation
-from rayrdma.laboratory.checks.registry import check
+from rayrdma.laboratory.checks.registry import run_checks
 from rayrdma.laboratory.faults.behaviour import Behaviour
 from rayrdma.laboratory.faults.byzantine import attacks_on
 from rayrdma.laboratory.faults.byzantine.disks import OverwritesBlocks
@@ -330,8 +330,9 @@ def measure(bound: Bound, seeds: Sequence[int], progress: Callable[[], None] = l
         scenario = bound.scenario(seed)
         simulated = next(simulate(scenario, by=bound.schedule_of(seed)))
         observation: Observation = simulated.observation
-        violations = check(observation)
-        verdict, reason = judge(observation, violations, simulated.quiescent)
+        checked = run_checks(observation)
+        violations = [each.violation for each in checked if each.violation is not None]
+        verdict, reason = judge(observation, checked, simulated.quiescent)
         verdicts[verdict] = verdicts.get(verdict, 0) + 1
         disagreed = any(violation.check == "agreement" for violation in violations)
         disagreements += disagreed

@@ -8,7 +8,9 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING
 
+from rayrdma.laboratory.checks.registry import demands_trace
 from rayrdma.laboratory.inputs.reference import check_protocol, resolve
 from rayrdma.laboratory.simulator.explore.draw import EXPLORED_FAULT_KINDS, Shape, shapes_of
 from rayrdma.laboratory.simulator.explore.exhaustive.exhaust import ExhaustiveResult, exhaust, scenarios_of
@@ -18,9 +20,16 @@ from rayrdma.laboratory.simulator.explore.shrink import shrink
 from rayrdma.model.errors import UsageError
 from rayrdma.model.protocol import Protocol
 
-from .exploration import Found, Wrong, replace_removed_options
+from .exploration import Found, Wrong, replace_removed_options, unreached_goals
+from .system import choose_shape
+
+if TYPE_CHECKING:
+    from rayrdma.clusters.topology import Topology
 
 DEFAULT_BOUNDS = Bounds()
+OWN_CHECKS_HINT = (
+    "the protocol's own checks saw one schedule for each outcome; use --strategy swarm for those on the order of events"
+)
 
 
 class Exhaustion(Found, frozen=True, kw_only=True):
@@ -34,6 +43,7 @@ class Exhaustion(Found, frozen=True, kw_only=True):
         schedules: the number of schedules that the transitions form. They are too many to run, but each ends in one of
             the outcomes.
         outcomes: the number of distinct outcomes. Each was run once and checked.
+        hint: what the search cannot show for this protocol, or None.
     """
 
     protocol: str
@@ -50,6 +60,7 @@ class Exhaustion(Found, frozen=True, kw_only=True):
     steps: int
     schedules: float
     outcomes: int
+    hint: str | None = None
 
 
 def explore_all(
@@ -58,6 +69,7 @@ def explore_all(
     *,
     processes: int | None = None,
     memories: int | None = None,
+    topology: Topology | None = None,
     bounds: Bounds = DEFAULT_BOUNDS,
     faults: Sequence[str] = EXPLORED_FAULT_KINDS,
     reduce: bool = True,
@@ -74,6 +86,7 @@ def explore_all(
         protocol: a built-in name, ``path/to/file.py:ClassName``, or a protocol class.
         budget: a duration such as ``60s``, or a number of states.
         processes, memories: the size of the system. None selects the smallest useful size.
+        topology: its shared-memory graph. None selects a path.
         bounds: limits on what a schedule may contain, such as elections and preemptions.
         faults: the fault kinds. If ``byzantine`` is included, a Byzantine-tolerant protocol is also searched with one
             Byzantine process.
@@ -93,6 +106,8 @@ def explore_all(
     smallest_shape = shapes_of(protocol_class)[0]
     n = smallest_shape.n if processes is None else processes
     shape = Shape(n, memories if memories is not None else n if protocol_class.needs_graph else smallest_shape.memories)
+    if topology is not None:
+        shape = choose_shape(protocol_class, processes, memories, topology) or shape
     limit = Budget.parse(budget)
     began = time.monotonic()
     searched = exhaust(
@@ -123,5 +138,12 @@ def explore_all(
         outcomes=searched.outcomes,
         violations=len(searched.findings),
         skipped=sorted(searched.skipped.values()),
+        untested=[] if searched.findings else _untested(protocol_class, searched),
+        hint=OWN_CHECKS_HINT if demands_trace(protocol_class) else None,
         found=[Wrong.of(finding, storage) for finding in smallest],
     )
+
+
+def _untested(protocol: type[Protocol], searched: ExhaustiveResult) -> list[str]:
+    no_run = [] if searched.ended else ["no run was completed; look for a livelock, or raise --budget"]
+    return [*no_run, *unreached_goals(protocol, searched.goals)]

@@ -10,19 +10,23 @@ import time
 from collections.abc import Callable, Container, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from rayrdma.clusters.capacity import processors
-from rayrdma.laboratory.checks.goals import goals_of
+from rayrdma.laboratory.checks.goals import demanded_goals, goals_of
+from rayrdma.laboratory.faults.behaviour import Behaviour
 from rayrdma.laboratory.faults.byzantine import check_behaviour_fits
-from rayrdma.laboratory.inputs.reference import check_protocol, resolve, resolve_behaviour
+from rayrdma.laboratory.faults.plan import Byzantine
+from rayrdma.laboratory.inputs.reference import check_protocol, reference_to, resolve, resolve_behaviour
 from rayrdma.laboratory.inputs.scenario import ENGINES, check_choice
 from rayrdma.laboratory.results.finding import record_finding
-from rayrdma.laboratory.results.result import Result
+from rayrdma.laboratory.results.result import DONE, EXIT_CODES, UNKNOWN, VIOLATED, Result
 from rayrdma.laboratory.simulator.explore.draw import (
     BYZANTINE,
     EXPLORED_FAULT_KINDS,
+    ChosenAttacks,
     changes_leaders_by_timeout,
     shapes_of,
 )
@@ -33,6 +37,11 @@ from rayrdma.laboratory.simulator.explore.views import LOCK, common_case
 from rayrdma.laboratory.simulator.explore.workers import Workers
 from rayrdma.model.errors import NotWritten, UsageError
 from rayrdma.model.protocol import Protocol
+
+from .system import choose_shape
+
+if TYPE_CHECKING:
+    from rayrdma.clusters.topology import Topology
 
 PLAY_FILE = "play.txt"
 """The name of the file, in a run folder, that holds the failing schedule as editable text."""
@@ -76,6 +85,8 @@ class Found(msgspec.Struct, frozen=True, kw_only=True):
         found: the smallest failing run for each violated check.
         wrong, smallest_events, smallest: copies of ``what``, ``events`` and ``result`` from ``found[0]``.
         skipped: one line for each built-in Byzantine behaviour that does not apply to the protocol.
+        untested: one line for each thing that the search had to show and could not, such as termination.
+        verdict: ``violated``, ``unknown`` if anything is untested, or ``done``.
     """
 
     violations: int
@@ -84,8 +95,17 @@ class Found(msgspec.Struct, frozen=True, kw_only=True):
     smallest_events: int | None = None
     smallest: Result | None = None
     skipped: list[str] = []
+    untested: list[str] = []
+    verdict: str = DONE
+
+    @property
+    def exit_code(self) -> int:
+        """The command's exit code: 0 for done, 1 for violated, 2 for unknown."""
+        return EXIT_CODES[self.verdict]
 
     def __post_init__(self) -> None:
+        verdict = VIOLATED if self.violations else UNKNOWN if self.untested else DONE
+        msgspec.structs.force_setattr(self, "verdict", verdict)
         for first in self.found[:1]:
             msgspec.structs.force_setattr(self, "wrong", first.what)
             msgspec.structs.force_setattr(self, "smallest_events", first.events)
@@ -96,9 +116,13 @@ class Exploration(Found, frozen=True, kw_only=True):
     """The result of a random search.
 
     Attributes:
+        verdict: ``violated``, ``unknown`` if anything is ``untested``, or ``done``.
+        wrong: the violations in the smallest failing run that was found.
+        smallest: that run's `Result`, or None.
+        untested: one line for each thing that the search had to show and could not, such as termination.
         schedules: the number of schedules run.
         events: the total number of events in those schedules.
-        ended: the number of schedules that ran until nothing more could happen, or were stopped at their last decision.
+        ended: the number of schedules that ran until nothing more could happen, or no process had work left.
         goals: for each coverage goal (a situation that should sometimes occur), the number of schedules that reached
             it.
         hint: if no violation was found, advice on how to annotate the protocol to guide the search; otherwise None.
@@ -137,9 +161,13 @@ def explore(
     protocol: str | type[Protocol],
     budget: str = "60s",
     *,
+    topology: Topology | None = None,
+    processes: int | None = None,
+    memories: int | None = None,
+    max_events: int | None = None,
     strategy: str = "swarm",
     faults: Sequence[str] = EXPLORED_FAULT_KINDS,
-    byzantine: Sequence[str] = (),
+    byzantine: Sequence[str | type[Behaviour]] = (),
     seed: int = 0,
     engine: str = "sim",
     jobs: int | None = None,
@@ -151,18 +179,11 @@ def explore(
 ) -> Exploration:
     """Run random schedules of a protocol until enough of them violate a check or the budget is spent.
 
+    The arguments of `rayrdma.explore` are documented there.
+
     Args:
-        protocol: a built-in name, ``path/to/file.py:ClassName``, or a protocol class.
-        budget: a duration such as ``60s``, or a number of schedules.
         strategy: ``swarm``, which mixes several kinds of schedule, or ``random``.
-        faults: the fault kinds that may be injected.
-        byzantine: restrict Byzantine processes to these behaviours: built-in names or ``path/to/file.py:ClassName``.
-        seed: the seed of the first schedule.
-        engine: ``sim`` searches in local OS processes; ``ray`` searches in tasks on a Ray cluster.
-        jobs: the number of parallel workers. None uses one per local core, or one per CPU of the cluster.
-        address: the address of a Ray cluster. None uses the running cluster, or starts a local one.
         enough: stop after this many failing schedules. One is kept for each violated check.
-        storage: the directory in which to create run folders for failing runs. None writes nothing.
         found: called as soon as a failing run is found, before it is shrunk.
     Raises:
         UsageError: an argument is invalid.
@@ -173,7 +194,8 @@ def explore(
     checked = resolve(protocol) if isinstance(protocol, str) else check_protocol(protocol)
     if byzantine:
         faults = [*(kind for kind in faults if kind != BYZANTINE), _attacks(checked, byzantine, engine)]
-    search = Search(checked, strategy, tuple(faults), seed, jobs, enough)
+    shape = choose_shape(checked, processes, memories, topology, max_events)
+    search = Search(checked, strategy, tuple(faults), seed, jobs, enough, shape)
     limits = Budget.parse(budget)
     first: dict[str, tuple[Finding, Wrong]] = {}  # the first failing run reported for each check
 
@@ -198,7 +220,7 @@ def explore(
     return Exploration(
         protocol=checked.name,
         strategy=strategy,
-        faults=list(faults),
+        faults=[str(kind) for kind in faults],
         seed=seed,
         engine=engine,
         jobs=workers.count if workers is not None else jobs or processors(),
@@ -208,6 +230,7 @@ def explore(
         seconds=seconds,
         violations=len(tally.findings),
         skipped=sorted(tally.skipped.values()),
+        untested=[] if tally.findings else [*_untested_termination(tally), *unreached_goals(checked, tally.goals)],
         goals={goal: tally.goals[goal] for goal in goals_of(checked)},
         hint=None if tally.findings else _hint(checked, strategy),
         found=[
@@ -216,6 +239,21 @@ def explore(
         ]
         or _unreplayable(tally),
     )
+
+
+def _untested_termination(tally: Tally) -> list[str]:
+    """Return why the search says nothing about termination, or an empty list."""
+    remedy = "look for a livelock, or raise --max-events"
+    if tally.endless is not None:
+        seed, events = tally.endless
+        return [f"the run of seed {seed} has no fault, and had not ended after {events:,} events; {remedy}"]
+    return [] if tally.ended else [f"no schedule ran to completion, so termination was not tested; {remedy}"]
+
+
+def unreached_goals(protocol: type[Protocol], met: Container[str]) -> list[str]:
+    """Return a line for each state that the protocol's checks demand and that no run has reached."""
+    missing = [goal for goal in demanded_goals(protocol) if goal not in met]
+    return [f"no run reached the state {goal!r}; it is unreachable, or needs a larger search" for goal in missing]
 
 
 def _hint(protocol: type[Protocol], strategy: str) -> str | None:
@@ -237,15 +275,22 @@ def _hint(protocol: type[Protocol], strategy: str) -> str | None:
     return f'to find view change bugs sooner, call process.note("{LOCK}", value) where a process locks a value'
 
 
-def _attacks(protocol: type[Protocol], behaviours: Sequence[str], engine: str) -> str:
+def _attacks(protocol: type[Protocol], behaviours: Sequence[str | type[Behaviour]], engine: str) -> str:
     """Validate the Byzantine behaviours and encode them as one fault kind, ``byzantine:a,b``."""
     if not protocol.byzantine:
-        raise UsageError(f"{protocol.name} does not tolerate Byzantine processes; remove --byzantine")
-    for name in behaviours:
-        check_behaviour_fits(resolve_behaviour(name), protocol)
+        raise UsageError(
+            f"{protocol.name} does not tolerate Byzantine processes; remove --byzantine, or set byzantine = True in it"
+        )
+    classes = [Byzantine(0, resolve_behaviour(each) if isinstance(each, str) else each).does for each in behaviours]
+    names = [each if isinstance(each, str) else reference_to(each) for each in behaviours]
+    for name, behaviour in zip(names, classes, strict=True):
+        check_behaviour_fits(behaviour, protocol)
         if engine != "sim" and ":" in name:
             raise UsageError(f"{name} is a local file, which --engine {engine} cannot load; use a built-in behaviour")
-    return f"{BYZANTINE}:{','.join(behaviours)}"
+    kind = ChosenAttacks(f"{BYZANTINE}:{','.join(names)}")
+    kind.behaviours = classes
+    # A worker process loads a behaviour from its file, and could not unpickle the class.
+    return str(kind) if names == [*behaviours] else kind
 
 
 def _first_per_check(tally: Tally, known: Container[str]) -> list[Finding]:

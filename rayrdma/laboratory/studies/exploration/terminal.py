@@ -15,6 +15,7 @@ from rayrdma.terminal import show_facts
 from .exhaustion import Exhaustion
 from .exploration import PLAY_FILE, Exploration
 
+UNKNOWN_VERDICT = "unknown", "bold yellow"
 MAX_PRINTED_EVENTS = 100
 """The longest run, in events, that is printed in full when it is also saved to a file."""
 
@@ -30,11 +31,13 @@ def show_exploration(console: Console, found: Exploration) -> None:
     rate = found.schedules / max(found.seconds, 1e-9)
     size = f"{found.schedules:,} schedules, {found.events:,} events in {seconds(found.seconds)}, {rate:,.0f} per second"
     jobs = f"{found.jobs} jobs" if found.engine == "sim" else f"{found.jobs} tasks at a time on Ray"
-    verdict = ("nothing wrong", "bold green") if not found.violations else (f"{found.violations:,} wrong", "bold red")
+    verdict = UNKNOWN_VERDICT if found.untested else ("nothing wrong", "bold green")
+    if found.violations:
+        verdict = f"{found.violations:,} wrong", "bold red"
     searched = f"{size} ({found.strategy}, seeds from {found.seed}, {jobs})"
-    show_facts(console, found.protocol, verdict, [("searched", searched)])
-    if not (found.ended or found.violations):
-        console.print(Text("  no schedule ran to completion, so termination was not tested", "yellow"))
+    show_facts(console, found.protocol, verdict, [("searched", searched), *_why_unknown(found)])
+    if not found.violations and (cut_short := found.schedules - found.ended):
+        console.print(Text(f"  {cut_short:>11,} were cut short, and show nothing about termination", "yellow"))
     for goal, schedules in found.goals.items():
         console.print(Text(f"  {schedules:>11,} {goal}", "" if schedules else "yellow"))
     if found.hint is not None:
@@ -52,6 +55,8 @@ def show_exhaustion(console: Console, found: Exhaustion) -> None:
     """Print a summary of an exhaustive search, followed by a failing run, if there is one."""
     if found.violations:
         verdict = (f"{found.violations:,} outcomes wrong", "bold red")
+    elif found.untested:
+        verdict = UNKNOWN_VERDICT
     else:
         verdict = ("nothing wrong", "bold green") if found.finished else ("nothing wrong so far", "bold yellow")
     systems = format_count(found.systems, "system")
@@ -63,8 +68,14 @@ def show_exhaustion(console: Console, found: Exhaustion) -> None:
     how = "" if found.reduced else ", without reduction"
     size = f"{found.states:,} states, {found.steps:,} steps in {seconds(found.seconds)}"
     covered = f"{covered}{how}: {size}, {found.outcomes:,} outcomes"
-    show_facts(console, found.protocol, verdict, [("searched", searched), ("covered", covered)])
+    show_facts(console, found.protocol, verdict, [("searched", searched), ("covered", covered), *_why_unknown(found)])
+    if found.hint is not None and not found.violations:
+        console.print(Text(f"  {found.hint}", "yellow"), soft_wrap=True)
     _show_wrong(console, found)
+
+
+def _why_unknown(found: Exploration | Exhaustion) -> list[tuple[str, str]]:
+    return [("why", line) for line in found.untested]
 
 
 def _show_wrong(console: Console, found: Exploration | Exhaustion) -> None:

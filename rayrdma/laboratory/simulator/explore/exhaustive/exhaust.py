@@ -47,6 +47,8 @@ class ExhaustiveResult:
         spaces: the statistics of each scenario's state space.
         finished: whether every state of every scenario was visited.
         outcomes: the number of distinct outcomes. Each was rerun in the simulator and checked.
+        ended: the number of outcomes in which the run had finished.
+        goals: the coverage goals that the runs of the outcomes met.
         findings: the outcomes that violated a check.
         skipped: the Byzantine behaviours that do not fit the protocol, each with the reason.
     """
@@ -54,6 +56,8 @@ class ExhaustiveResult:
     spaces: list[Space] = field(default_factory=list)
     finished: bool = False
     outcomes: int = 0
+    ended: int = 0
+    goals: set[str] = field(default_factory=set)
     findings: list[Finding] = field(default_factory=list)
     skipped: dict[str, str] = field(default_factory=dict)
 
@@ -128,6 +132,8 @@ def _search_scenario(
     def seen(state: SystemState, path: Path) -> bool:
         case, course = rerun(scenario, system, state, path)
         found.outcomes += 1
+        found.ended += course.ended
+        found.goals |= course.goals
         if course.wrong:
             found.findings.append(Finding.of(case, course))
         return len(found.findings) >= enough
@@ -143,7 +149,7 @@ def scenarios_of(protocol: type[Protocol], kinds: Sequence[str], shape: Shape) -
     """Return the scenarios to search: one without faults, and, if ``kinds`` includes Byzantine faults, two per attack.
 
     Each attack is run once by the last process and once by the first. A protocol that needs a shared-memory graph gets
-    a path graph.
+    that of the shape, or else a path graph.
     """
     tolerance = tolerated_failures(protocol, shape.n, shape.memories)
     attacks = behaviours_of(protocol, kinds) if tolerance.processes else []
@@ -154,8 +160,8 @@ def scenarios_of(protocol: type[Protocol], kinds: Sequence[str], shape: Shape) -
         if attack is Silent or attack.attacks
     ]
     values = tuple(process % 2 if protocol.binary else f"v{process}" for process in range(shape.n))
-    path = graph_from_edges(shape.n, pairwise(range(shape.n))) if protocol.needs_graph else None
-    return [Scenario(protocol, values, shape.memories, faults, graph=path) for faults in (*byzantine_faults, ())]
+    graph = (shape.graph or graph_from_edges(shape.n, pairwise(range(shape.n)))) if protocol.needs_graph else None
+    return [Scenario(protocol, values, shape.memories, faults, graph=graph) for faults in (*byzantine_faults, ())]
 
 
 def rerun(scenario: Scenario, system: StateGraph, state: SystemState, path: Path) -> tuple[Case, CaseResult]:

@@ -1,0 +1,44 @@
+"""Turns the size and the topology that a user has chosen into the system of a search."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from rayrdma.laboratory.experiment import Experiment, RunConfig, ScalingConfig
+from rayrdma.laboratory.simulator.explore.draw import Shape, shapes_of
+from rayrdma.model.errors import UsageError
+from rayrdma.model.protocol import Protocol
+
+if TYPE_CHECKING:
+    from rayrdma.clusters.topology import Topology  # imports NumPy, which searches without a graph do not need
+
+MAX_EXPLORED_PARTIES = 100
+"""The limit on processes and on memories. A search sorts the pending events before each one, so a run costs n⁴."""
+
+
+def choose_shape(
+    protocol: type[Protocol],
+    processes: int | None,
+    memories: int | None,
+    topology: Topology | None,
+    max_events: int | None = None,
+) -> Shape | None:
+    """Return the system that the arguments describe, with the defaults of `Experiment`, or None if all are None.
+
+    Raises:
+        UsageError: the protocol cannot run on that system, or the system is too large for a search.
+    """
+    if (processes, memories, topology, max_events) == (None,) * 4:
+        return None
+    if (largest := max(processes or 0, memories or 0, topology.n if topology else 0)) > MAX_EXPLORED_PARTIES:
+        raise UsageError(
+            f"a search has at most {MAX_EXPLORED_PARTIES} processes or memories, not {largest:,}; "
+            "use fewer, or `rayrdma run --schedule adversary`"
+        )
+    scaling = ScalingConfig(processes, memories, topology=topology)
+    scenario = Experiment(protocol, scaling=scaling, run=RunConfig(max_events=max_events)).scenario()
+    if (processes, memories, topology) == (None,) * 3:
+        return replace(shapes_of(protocol)[-1], events=max_events)
+    graph = None if topology is None else scenario.graph
+    return Shape(scenario.n, scenario.memories, graph, max_events, has_many_faults=True)
