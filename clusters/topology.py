@@ -232,7 +232,10 @@ def make_topology(
     }  # fmt: skip
     given = {parameter: value for parameter, value in given.items() if value is not None}
     if name != "file" and name not in TOPOLOGIES:
-        raise UsageError(f"there is no topology {name!r}; choose from {', '.join(sorted(TOPOLOGIES))} and file")
+        in_python = "; in Python, pass a path as make_topology('file', file=...)" if Path(name).suffix else ""
+        raise UsageError(
+            f"there is no topology {name!r}; choose from {', '.join(sorted(TOPOLOGIES))} and file{in_python}"
+        )
     takes = ["file"] if name == "file" else [*inspect.signature(TOPOLOGIES[name]).parameters]
     needed = [parameter for parameter in takes if parameter != "seed"]
     if set(given) != set(needed):

@@ -3,6 +3,7 @@
 ray job submit --address http://127.0.0.1:8265 --working-dir examples -- python thousand.py
 """
 
+import time
 from collections import Counter, defaultdict
 
 import rayrdma
@@ -64,6 +65,11 @@ class ProxyVoting(rayrdma.Protocol):
 
 
 if __name__ == "__main__":
+    began = time.monotonic()
+
+    def show(what, done, total):
+        print(f"{time.monotonic() - began:3.0f} s, {what}: {done} of {total} done", flush=True)
+
     result = Experiment(
         ProxyVoting,
         scaling=ScalingConfig(topology=rayrdma.make_topology("random-regular", processes=1000, degree=8)),
@@ -73,7 +79,7 @@ if __name__ == "__main__":
             CrashSet("random", 0.1, at=After("send", 1500)),
         ],
         run=RunConfig(engine="ray", timeout=120),
-    ).run(activity=lambda what, done, total: print(f"{what}: {done} of {total} done", flush=True))
+    ).run(activity=show)
     print(f"{result.verdict}: {result.reason}")
     print(f"crashes: {len(result.faults) - len(result.never_struck)}, violations: {result.violations}")
     raise SystemExit(result.exit_code)

@@ -7,8 +7,9 @@ A process echoes the sender's value, is ready once a quorum has echoed it, and d
 """
 
 from collections import defaultdict
+from collections.abc import Iterator
 
-from rayrdma import Behaviour, Protocol, Record, Value, reliable_broadcast
+from rayrdma import Behaviour, Facade, Protocol, Record, Value, reliable_broadcast
 
 SEND, ECHO, READY = "send", "echo", "ready"
 
@@ -61,13 +62,19 @@ class FewEchoes(Bracha):
             self.process.decide(value)
 
 
+class Tailoring(Facade):
+    """Gives each receiver another value."""
+
+    def outgoing(self, to: int, message: Say) -> Iterator[tuple[int, Say]]:
+        yield to, Say(message.step, f"for p{to}")
+
+
 class TwoFaced(Behaviour):
-    """A sender that tells each process another value, and confirms it at every step."""
+    """A sender that runs the honest protocol behind that facade."""
 
     name = "two-faced"
     leads = True
 
     async def run(self, value: Value) -> None:
-        for other in range(self.process.n):
-            for step in SEND, ECHO, READY:
-                self.process.send(other, Say(step, f"for p{other}"))
+        self.act(Tailoring(self.process), value)
+        await self.go_on()

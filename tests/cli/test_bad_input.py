@@ -89,7 +89,7 @@ USAGE = [
     (["impossibility", "disk-paxos", "--processes", "1"], ["2 processes, not 1", "--processes 2"]),
     (["impossibility", "disk-paxos", "--memories", "0"], ["needs memories"]),
     (["impossibility", "raft"], ["'raft'"]),
-    (["explore", "paxos", "--memories", "2"], ["--strategy exhaustive"]),
+    (["explore", "paxos", "--elections", "2"], ["--strategy exhaustive"]),
     (["explore", "paxos", "--no-reduction"], ["--strategy exhaustive"]),
     (["explore", "paxos", "--strategy", "exhaustive", "--seed", "3"], ["omit --seed"]),
     (["explore", "paxos", "--strategy", "exhaustive", "--jobs", "2"], ["omit --seed and --jobs"]),

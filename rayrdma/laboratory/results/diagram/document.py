@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 
 from rayrdma.laboratory.checks.observation import Observation
+from rayrdma.laboratory.faults.listing import list_faults
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.laboratory.results.diagram.formatting import format_parties, format_trace_value
 from rayrdma.laboratory.results.diagram.permissions import has_dynamic_permission
@@ -105,7 +106,7 @@ def _head(observation: Observation, verdict: str, reason: str, faults: Sequence[
     return (
         f"<header><h1>{escape_text(observation.protocol.name)}<small>space-time diagram{which}</small></h1>"
         f'<p class="lead">{format_party_counts(observation.n, clients, observation.memories)}.{proposed} '
-        f"Faults: {escape_text('; '.join(faults) or 'none')}.</p>{outcome if verdict else ''}</header>"
+        f"Faults: {escape_text(list_faults(faults, '; ') or 'none')}.</p>{outcome if verdict else ''}</header>"
     )
 
 

@@ -30,7 +30,7 @@ def show_exploration(console: Console, found: Exploration) -> None:
     """Print a summary of a random search, followed by the smallest failing runs, if there are any."""
     rate = found.schedules / max(found.seconds, 1e-9)
     size = f"{found.schedules:,} schedules, {found.events:,} events in {seconds(found.seconds)}, {rate:,.0f} per second"
-    jobs = f"{found.jobs} jobs" if found.engine == "sim" else f"{found.jobs} tasks at a time on Ray"
+    jobs = format_count(found.jobs, "job") if found.engine == "sim" else f"{found.jobs} tasks at a time on Ray"
     verdict = UNKNOWN_VERDICT if found.untested else ("nothing wrong", "bold green")
     if found.violations:
         verdict = f"{found.violations:,} wrong", "bold red"
@@ -38,6 +38,8 @@ def show_exploration(console: Console, found: Exploration) -> None:
     show_facts(console, found.protocol, verdict, [("searched", searched), *_why_unknown(found)])
     if not found.violations and (cut_short := found.schedules - found.ended):
         console.print(Text(f"  {cut_short:>11,} were cut short, and show nothing about termination", "yellow"))
+    if found.goals:
+        console.print(Text("  coverage: the schedules in which", "dim"))
     for goal, schedules in found.goals.items():
         console.print(Text(f"  {schedules:>11,} {goal}", "" if schedules else "yellow"))
     if found.hint is not None:
