@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from copy import deepcopy
+from dataclasses import is_dataclass
 from typing import Any
 
 import msgspec
@@ -130,9 +131,37 @@ class Decided(Event, frozen=True, omit_defaults=True):
     slot: int = 0
 
 
-def snapshot_note(value: Any) -> Any:
-    """Return the value to keep for a note. A mutable one is copied, because the protocol may change it later."""
-    return deepcopy(value) if isinstance(value, list | dict | set) else value
+def is_immutable(value: Any) -> bool:
+    """Return whether a value has no part that can change, judging by whether it is hashed by its content."""
+    try:
+        hash(value)
+    except TypeError:
+        return False
+    # A dataclass with eq=False is hashed by its identity.
+    return not is_dataclass(value) or hash(value) != object.__hash__(value)
+
+
+def snapshot(value: Any) -> Any:
+    """Return the value to keep in an event. A mutable one is copied, because the protocol may change it later."""
+    return value if is_immutable(value) else deepcopy(value)
+
+
+def is_same(one: Any, other: Any) -> bool:
+    """Return whether two values of a trace are equal, where a NaN equals another."""
+    return bool(one == other) or repr(one) == repr(other)
+
+
+def remove_same(values: list[Any], value: Any) -> bool:
+    """Remove the first item that `is_same` as ``value``, and return whether there was one."""
+    for position, each in enumerate(values):
+        if each == value:
+            del values[position]
+            return True
+    texts = [repr(each) for each in values]
+    if repr(value) not in texts:
+        return False
+    del values[texts.index(repr(value))]
+    return True
 
 
 def _encode_permission(value: Any) -> Any:

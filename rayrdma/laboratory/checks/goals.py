@@ -66,7 +66,12 @@ def goals_of(protocol: type[Protocol]) -> list[str]:
 
 def demanded_goals(protocol: type[Protocol]) -> dict[str, Sometimes]:
     """Return the protocol's own goals by name. A search must meet each of them."""
-    return {name_of(check): check for check in declared_checks(protocol) if isinstance(check, Sometimes)}
+    goals: dict[str, Sometimes] = {}
+    for check in declared_checks(protocol):
+        if isinstance(check, Sometimes):
+            name = name_of(check)
+            goals[f"{name} ({len(goals) + 1})" if name in goals else name] = check  # lambdas share a name
+    return goals
 
 
 def goals_met(observation: Observation) -> set[str]:

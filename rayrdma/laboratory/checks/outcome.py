@@ -7,7 +7,6 @@ from dataclasses import dataclass
 
 from rayrdma.model.consensus import CONSENSUS as OUTCOME
 from rayrdma.model.consensus import agreement, integrity, validity
-from rayrdma.model.protocol import Protocol
 
 from .observation import Check, Observation, Violation
 
@@ -42,11 +41,6 @@ class TerminatesIf:
 
     def __call__(self, observation: Observation) -> Violation | None:
         return termination(observation)
-
-
-def has_own_termination(protocol: type[Protocol]) -> bool:
-    """Return whether a protocol's problem says when its processes must decide."""
-    return any(isinstance(part, TerminatesIf) for part in protocol.problem)
 
 
 def must_terminate(observation: Observation) -> bool:

@@ -75,6 +75,10 @@ HELD, VIOLATED, NOT_RUN = "held", "violated", "not run"
 NOT_REACHED = "this run did not reach that state, and `rayrdma explore` demands one that does"
 
 
+class CheckFailed(ProtocolError):
+    """A check has raised an exception or returned an invalid result, which says nothing about the protocol."""
+
+
 class Checked(NamedTuple):
     """What became of one check in one run.
 
@@ -120,6 +124,11 @@ def declared_checks(protocol: type[Protocol]) -> tuple[Check, ...]:
 def demands_trace(protocol: type[Protocol]) -> bool:
     """Return whether a run on Ray must record a trace for the checks that a protocol has declared."""
     return any(map(needs_trace, declared_checks(protocol)))
+
+
+def must_come_to_rest(protocol: type[Protocol]) -> bool:
+    """Return whether a round on Ray must outlast its decisions, because own checks must see what follows them."""
+    return protocol.goes_on and not protocol.clients and demands_trace(protocol)
 
 
 def has_invariants(protocol: type[Protocol]) -> bool:
@@ -200,7 +209,7 @@ def call_check(function: Callable[[Observation], Any], observation: Observation)
     except UnfitScenario:
         raise
     except (Exception, SystemExit) as error:
-        raise ProtocolError(
+        raise CheckFailed(
             f"the check {function.__name__} of {observation.protocol.name} raised {describe_protocol_error(error)}"
         ) from error
 
@@ -214,7 +223,7 @@ def run_check(check: Check, observation: Observation) -> Violation | None:
     protocol = observation.protocol
     violation = call_check(check, observation)
     if violation is not None and not isinstance(violation, Violation):
-        raise ProtocolError(
+        raise CheckFailed(
             f"the check {check.__name__} of {protocol.name} returned {violation!r}; return a rayrdma.Violation, or None"
         )
     if violation is not None and not protocol.__module__.startswith("rayrdma.") and check in _inherited(protocol):

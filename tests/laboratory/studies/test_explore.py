@@ -6,10 +6,15 @@ from rayrdma import (
     Behaviour,
     Byzantine,
     Crash,
+    Failures,
     Protocol,
+    ProtocolError,
     Record,
+    Region,
     UsageError,
+    everyone,
     explore,
+    k_set_agreement,
     make_topology,
     reliable_broadcast,
     sometimes,
@@ -77,7 +82,7 @@ def test_a_livelock_does_not_exit_with_0(capsys, tmp_path, strategy):
 def test_one_endless_run_without_faults_is_enough():
     found = explore(RareLivelock, 30, faults=(), max_events=50)
     assert (found.verdict, found.ended > 0) == ("unknown", True)
-    assert "has no fault, and had not ended after 1,000 events" in found.untested[0]
+    assert "had not ended after 1,000 events" in found.untested[0]
 
 
 @pytest.mark.parametrize("protocol", [Helpful, Slow])
@@ -161,8 +166,67 @@ class BreaksAtSix(Livelock):
 
 @pytest.mark.parametrize(
     ("options", "text"),
-    [({"processes": 10**6}, "at most 100 processes"), ({"topology": make_topology("petersen")}, "omit the topology")],
+    [
+        ({"processes": 10**6}, "at most 32 processes"),
+        ({"topology": make_topology("petersen")}, "omit the topology"),
+        ({"topology": "petersen"}, "make_topology"),
+        ({"faults": "crash"}, "pass a list"),
+        ({"processes": "3"}, "an integer"),
+    ],
 )
 def test_an_impossible_system_is_refused(options, text):
     with pytest.raises(UsageError, match=text):
         explore("paxos", 1, **options)
+
+
+def test_goals_with_one_name_do_not_hide_each_other():
+    goals = tuple(sometimes(lambda observation, n=n: observation.n > n) for n in (99, 0))
+    assert explore(type("Goals", (BreaksAtSix,), {"checks": goals}), 3).verdict == "unknown"
+
+
+def test_a_check_that_raises_is_an_error_and_no_violation():
+    with pytest.raises(ProtocolError, match="the check <lambda> of livelock raised AttributeError"):
+        explore(type("Typo", (BreaksAtSix,), {"checks": (lambda observation: observation.tracee,)}), 3)
+
+
+def test_a_run_that_continues_after_its_decisions_must_end_unless_it_goes_on():
+    assert explore(type("Busy", (Helpful,), {"goes_on": False}), 3, max_events=20).verdict == "unknown"
+
+
+def test_a_best_effort_broadcast_is_caught():
+    class BestEffort(Livelock):
+        problem = reliable_broadcast()
+
+        async def propose(self, value):
+            if self.process.id == 0:
+                self.process.broadcast(Retry())
+            await self.process.receive(Retry)
+            self.process.decide("v0")
+
+    assert explore(BestEffort, 500).wrong[0].startswith("termination:")
+
+
+def test_a_poll_that_a_tolerated_crash_makes_endless_gives_no_verdict():
+    class Poll(Protocol):
+        name = "poll"
+        elects = False
+        regions = classmethod(lambda cls, n: [Region("value", 1, everyone(n))])
+        tolerates = classmethod(lambda cls, n, m: Failures(processes=1))
+
+        async def propose(self, value):
+            if self.process.id == 0:
+                await self.process.write(0, "value", 0, value)
+            while (found := await self.process.read(0, "value", 0)) is None:
+                pass
+            self.process.decide(found)
+
+    assert explore(Poll, 500, faults=["crash"], max_events=100).verdict == "unknown"
+
+
+@pytest.mark.parametrize(("problem", "verdict"), [(Protocol.problem, "unknown"), (k_set_agreement(2), "violated")])
+def test_a_byzantine_protocol_that_never_decides_does_not_pass(problem, verdict):
+    async def propose(self, value):
+        await self.process.event()
+
+    stuck = type("Stuck", (Livelock,), {"byzantine": True, "problem": problem, "propose": propose})
+    assert explore(stuck, 5, faults=()).verdict == verdict

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 
 from rayrdma.laboratory.checks.goals import goals_met
 from rayrdma.laboratory.checks.observation import Observation, Violation
-from rayrdma.laboratory.checks.outcome import blocked, has_own_termination
-from rayrdma.laboratory.checks.registry import check, has_invariants
+from rayrdma.laboratory.checks.outcome import OUTCOME, blocked
+from rayrdma.laboratory.checks.registry import CheckFailed, check, declared_checks, has_invariants
 from rayrdma.laboratory.faults.misfit import BehaviourMisfit
 from rayrdma.laboratory.faults.plan import Crash, LostCompletion
 from rayrdma.laboratory.inputs.scenario import Scenario
@@ -46,7 +46,7 @@ def requires_termination(protocol: type[Protocol]) -> bool:
     Byzantine-tolerant consensus promises no decision after an adversarial schedule: its timeouts and broadcasts are
     bounded in number, and one process may stay a view ahead of the others.
     """
-    return not protocol.byzantine or has_own_termination(protocol)
+    return not protocol.byzantine or tuple(protocol.problem) != OUTCOME
 
 
 class TraceAwareChooser:
@@ -100,7 +100,7 @@ class Case:
         stepper = create_kernel(_ShortRunStepper if short else Stepper, self.scenario, schedule, trace=trace)
         if isinstance(choose, TraceAwareChooser):
             choose.trace = stepper.trace if stepper.trace is not None else ()
-        observation, goals, misfit = None, set[str](), None
+        observation, goals, misfit, failure = None, set[str](), None, None
         try:
             with Watchdog(), closing(stepper):
                 stepper.run_with_chooser(choose, self.events)
@@ -110,10 +110,14 @@ class Case:
         except BehaviourMisfit as error:
             wrong, misfit = [], error
         except (ProtocolError, ValueTooLarge) as error:
+            if isinstance(error, CheckFailed) and declared_checks(self.scenario.protocol):
+                failure = error
             wrong = [Violation(PROTOCOL_ERROR_CHECK, str(error))]
-        # A protocol that keeps helping the others is never quiescent, but it has terminated once all have decided.
-        ended = stepper.quiescent or (observation is not None and not stepper.undecided())
-        return CaseResult(tuple(stepper.choices), stepper.numbers, observation, tuple(wrong), goals, ended, misfit)
+        # A protocol that keeps helping the others may never be quiescent, but has terminated once all have decided.
+        ends_at_decisions = observation is not None and (short or self.scenario.protocol.goes_on)
+        ended = stepper.quiescent or (ends_at_decisions and not stepper.undecided())
+        choices = tuple(stepper.choices)
+        return CaseResult(choices, stepper.numbers, observation, tuple(wrong), goals, ended, misfit, failure)
 
     def _find_violations(self, stepper: Stepper, observation: Observation) -> list[Violation]:
         wrong = check(observation, model=self.scenario.seed % SEEDS_PER_MODEL_CHECK == 0)
@@ -167,8 +171,9 @@ class CaseResult:
         observation: the input of the checks. None if a protocol error or a ``misfit`` aborted the run.
         wrong: the violations found. A correct protocol has none while the failures are within its tolerance.
         goals: the names of the coverage goals that the run met.
-        ended: whether the run finished: no event was left, or no correct process had work left.
+        ended: whether the run finished: no event was left, or all have decided in a short run or one that goes on.
         misfit: the error that aborted the run if a built-in Byzantine behaviour does not fit the protocol.
+        failure: the error of a user's check, which ``wrong`` also lists. A search raises it.
     """
 
     choices: tuple[int, ...]
@@ -178,6 +183,12 @@ class CaseResult:
     goals: set[str]
     ended: bool
     misfit: BehaviourMisfit | None = None
+    failure: CheckFailed | None = None
+
+    @property
+    def completed(self) -> bool:
+        """Whether the run ended without a process that is blocked."""
+        return self.ended and self.observation is not None and not blocked(self.observation)
 
     def lines(self) -> list[bytes]:
         """Return the trace and the violations as lines, for comparing two runs that should be identical."""

@@ -210,7 +210,8 @@ def draw(
         storm = Storm(seed, shape.n, memories, leaders=n)
         faults = tuple(_long_running_faults(rng, tolerance, n, memories, enabled, storm.stabilises))
         return Draw(replace(case, scenario=replace(scenario, faults=faults)), choose_first, storm, enabled)
-    length = rng.choice(ADVERSARIAL_PREFIX_EVENTS) * (4 if protocol.clients else 1) * shape.growth(protocol)
+    # Each adversarial choice scans all pending events, so that period grows only with n.
+    length = rng.choice(ADVERSARIAL_PREFIX_EVENTS) * (4 if protocol.clients else 1) * math.isqrt(shape.growth(protocol))
     match how:
         case "reigns":
             drawn = draw_reigns(rng, n, memories)
@@ -325,7 +326,9 @@ def _faults(
         for _ in range(rng.randint(1, 3)):
             yield Restart(victim, rng.randrange(MAX_FAULT_TIME_DELAYS))
     elif "crash" in kinds:
-        yield from (Crash(process=process, at=_crash_trigger(rng)) for process in with_others(victim))
+        yield from (
+            Crash(process=process, at=_crash_trigger(rng, protocol, shape.n)) for process in with_others(victim)
+        )
     failures = [kind for kind in ("memory-crash", "lost-completion") if kind in kinds]
     if failures:
         for memory in rng.sample(range(shape.memories), rng.randint(1, tolerance.memories)):
@@ -365,10 +368,14 @@ def _long_running_faults(
                 time += rng.randrange(1, until)
 
 
-def _crash_trigger(rng: random.Random) -> float | After:
+def _crash_trigger(rng: random.Random, protocol: type[Protocol], n: int) -> float | After:
     if rng.random() < 0.5:
         return float(rng.randrange(MAX_FAULT_TIME_DELAYS))
-    return After(rng.choice(PROCESS_OPERATIONS), rng.randrange(1, 12))
+    operation, count = rng.choice(PROCESS_OPERATIONS), rng.randrange(1, 12)
+    if protocol.messages if operation == "send" else protocol.needs_memories or protocol.needs_graph:
+        return After(operation, count)
+    # The protocol has no such operation. Crash it before the start, or within its first broadcast or write to all.
+    return After("send" if protocol.messages else "operation", count % n) if count % n else 0.0
 
 
 def behaviours_of(protocol: type[Protocol], kinds: Sequence[str]) -> Sequence[type[Behaviour]]:

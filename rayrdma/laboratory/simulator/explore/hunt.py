@@ -17,13 +17,13 @@ from rayrdma.laboratory.simulator.stepper import ReplayEventOrder
 from rayrdma.laboratory.simulator.watchdog import Watchdog
 from rayrdma.model.protocol import Protocol
 
-from .case import Case, CaseResult
+from .case import Case, CaseResult, requires_termination
 from .draw import EXPLORED_FAULT_KINDS, Draw, Shape, draw
 
 SEEDS_PER_DETERMINISM_CHECK = 100
 """One seed in this many is run twice to check determinism, even if it violates nothing."""
 ENDLESS_FACTOR = 20
-"""A run without faults counts as endless if it does not finish within this multiple of its limit."""
+"""A run counts as endless if it does not finish within this multiple of its limit."""
 FULL_RUNS_PER_CYCLE, FULL_RUN_CYCLE_SEEDS = 5, 50
 """Of every `FULL_RUN_CYCLE_SEEDS` seeds of a Byzantine-tolerant protocol, the first `FULL_RUNS_PER_CYCLE` run to the
 end. The rest stop at the last decision, which saves time.
@@ -61,7 +61,8 @@ class Tally:
         schedules: the number of runs.
         events: the total number of events in all runs.
         ended: the number of runs that finished, because no event was pending or no correct process had work left.
-        endless: the seed of a run without faults that did not finish even with a much higher limit, and that limit.
+        completed: the number of those in which no process was blocked.
+        endless: the seed of a run that had to end and did not finish even with a much higher limit, and that limit.
         goals: the number of runs that met each coverage goal.
         findings: the failing runs by seed. None means that the event choices alone did not reproduce the failure.
         untold: the violations of the seeds whose finding is None.
@@ -71,6 +72,7 @@ class Tally:
     schedules: int = 0
     events: int = 0
     ended: int = 0
+    completed: int = 0
     goals: Counter[str] = field(default_factory=Counter)
     findings: dict[int, Finding | None] = field(default_factory=dict)
     untold: dict[int, tuple[Violation, ...]] = field(default_factory=dict)
@@ -81,6 +83,7 @@ class Tally:
         self.schedules += other.schedules
         self.events += other.events
         self.ended += other.ended
+        self.completed += other.completed
         self.goals += other.goals
         self.findings |= other.findings
         self.untold |= other.untold
@@ -109,7 +112,7 @@ def hunt(
         enough: the number of findings at which to stop.
         only: the names of the checks whose violations count as findings. None means all checks.
         events: the maximum number of events in a run. None keeps the limit that `draw` sets.
-        seeks_endless: whether to continue each run without faults that is cut short, until one is endless.
+        seeks_endless: whether to continue each run that has to end and is cut short, until one is endless.
 
     Raises:
         ProtocolError: the protocol is not deterministic. All failing runs and a sample of the others are run twice to
@@ -131,14 +134,17 @@ def hunt(
                 # Choosers are stateful, so the second run needs a fresh draw.
                 again = draw(protocol, seed, strategy, kinds, shape, events).run()
                 check_deterministic(protocol, seed, course.lines(), again.lines())
-            is_open = not (course.ended or course.wrong or drawn.case.scenario.faults)
-            if is_open and seeks_endless and tally.endless is None:
+            must_end = requires_termination(protocol) or not drawn.case.scenario.faults
+            if seeks_endless and must_end and not (course.ended or course.wrong or course.misfit or tally.endless):
                 drawn = draw(protocol, seed, strategy, kinds, shape, events)
                 drawn = replace(drawn, case=replace(drawn.case, events=_longer_limit(drawn.case.events)))
                 course = drawn.run()
                 if not (course.ended or course.wrong):
                     tally.endless = seed, drawn.case.events
+            if course.failure is not None and only is None:
+                raise course.failure
             tally.schedules += 1
+            tally.completed += course.completed
             tally.events += len(course.numbers)
             tally.ended += course.ended
             tally.goals.update(course.goals)

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from rayrdma.laboratory.faults.behaviour import Behaviour
 from rayrdma.laboratory.simulator.explore.draw import EXPLORED_FAULT_KINDS
+from rayrdma.model.errors import UsageError
 from rayrdma.model.protocol import Protocol
 
 from . import exploration
@@ -45,8 +46,13 @@ def explore(
         storage: the directory in which to create a run folder for a violation. If None, nothing is written.
     Raises:
         UsageError: an argument is invalid.
-        ProtocolError: the protocol is not deterministic.
+        ProtocolError: the protocol is not deterministic, or one of its checks raised an exception.
     """
+    for name, items in (("faults", faults), ("byzantine", byzantine)):
+        if not isinstance(items, list | tuple):
+            raise UsageError(f"{name}={items!r} is invalid; pass a list")
+    if not isinstance(seed, int):
+        raise UsageError(f"seed={seed!r} is invalid; pass an integer")
     return exploration.explore(
         protocol,
         str(budget),

@@ -243,11 +243,13 @@ def explore(
 
 def _untested_termination(tally: Tally) -> list[str]:
     """Return why the search says nothing about termination, or an empty list."""
-    remedy = "look for a livelock, or raise --max-events"
+    remedy = "look for a livelock, raise --max-events, or set goes_on = True if processes keep running after deciding"
     if tally.endless is not None:
         seed, events = tally.endless
-        return [f"the run of seed {seed} has no fault, and had not ended after {events:,} events; {remedy}"]
-    return [] if tally.ended else [f"no schedule ran to completion, so termination was not tested; {remedy}"]
+        return [f"the run of seed {seed} had not ended after {events:,} events; {remedy}"]
+    if not tally.ended:
+        return [f"no schedule ran to completion, so termination was not tested; {remedy}"]
+    return [] if tally.completed else ["in every schedule, a process waited for ever; `rayrdma run` shows for what"]
 
 
 def unreached_goals(protocol: type[Protocol], met: Container[str]) -> list[str]:

@@ -13,7 +13,7 @@ from rayrdma.model.protocol import Protocol
 if TYPE_CHECKING:
     from rayrdma.clusters.topology import Topology  # imports NumPy, which searches without a graph do not need
 
-MAX_EXPLORED_PARTIES = 100
+MAX_EXPLORED_PARTIES = 32
 """The limit on processes and on memories. A search sorts the pending events before each one, so a run costs n⁴."""
 
 
@@ -31,6 +31,11 @@ def choose_shape(
     """
     if (processes, memories, topology, max_events) == (None,) * 4:
         return None
+    for name, count in (("processes", processes), ("memories", memories)):
+        if not isinstance(count, int | None):
+            raise UsageError(f"{name}={count!r} is invalid; pass an integer")
+    if topology is not None and not hasattr(topology, "graph"):
+        raise UsageError(f"topology={topology!r} is invalid; pass the result of rayrdma.make_topology")
     if (largest := max(processes or 0, memories or 0, topology.n if topology else 0)) > MAX_EXPLORED_PARTIES:
         raise UsageError(
             f"a search has at most {MAX_EXPLORED_PARTIES} processes or memories, not {largest:,}; "

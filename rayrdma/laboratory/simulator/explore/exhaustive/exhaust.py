@@ -47,7 +47,7 @@ class ExhaustiveResult:
         spaces: the statistics of each scenario's state space.
         finished: whether every state of every scenario was visited.
         outcomes: the number of distinct outcomes. Each was rerun in the simulator and checked.
-        ended: the number of outcomes in which the run had finished.
+        ended: the number of outcomes in which the run had finished, or reached a decision.
         goals: the coverage goals that the runs of the outcomes met.
         findings: the outcomes that violated a check.
         skipped: the Byzantine behaviours that do not fit the protocol, each with the reason.
@@ -131,8 +131,10 @@ def _search_scenario(
 
     def seen(state: SystemState, path: Path) -> bool:
         case, course = rerun(scenario, system, state, path)
+        if course.failure is not None:
+            raise course.failure
         found.outcomes += 1
-        found.ended += course.ended
+        found.ended += course.observation is not None and (course.ended or bool(course.observation.decisions))
         found.goals |= course.goals
         if course.wrong:
             found.findings.append(Finding.of(case, course))

@@ -18,6 +18,7 @@ from rayrdma.model.protocol import read_message
 from rayrdma.model.regions import ENCODE, Record, Region
 from rayrdma.model.signatures import Signatures
 from rayrdma.model.tasks import Completion
+from rayrdma.model.trace import snapshot
 from rayrdma.model.waits import Change, Leadership, Sleep, Watch
 
 FIRST_LEADER = 0
@@ -166,7 +167,7 @@ class LocalProcess(Process):
 
     def note(self, what: str, value: Any) -> None:
         if not self.byzantine:
-            self.notes.append((what, value))
+            self.notes.append((what, snapshot(value)))
 
     def refuse(self, liar: int, why: str) -> None:
         pass
