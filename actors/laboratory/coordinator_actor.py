@@ -98,7 +98,8 @@ class CoordinatorHost:
         self._lasted_s = timetable.elapsed_s
         self._restarted |= self._round.restarted
         traces, why_no_trace = self._collect_traces(parties)
-        return RoundRecord(reports, [each.effects for each in traces], self._dead_memories(began_s), why_no_trace)
+        effects = [each.effects for each in traces]
+        return RoundRecord(reports, effects, self._dead_memories(began_s), why_no_trace, self._round.came_to_rest)
 
     def _collect_traces(self, parties: Sequence[Participant]) -> tuple[list[ActorTrace], str]:
         """Return the traces of the actors that began the round, or else the reason why the round has no trace."""

@@ -16,7 +16,7 @@ from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.trace import Crashed, Decided, Event, TookEffect
 
 NOT_TRACED = "a run on Ray needs --trace for this"
-STILL_RUNNING = "on Ray, only a round whose processes have all returned is known to be over; use --engine sim"
+STILL_RUNNING = "the round on Ray was ended while processes were still waiting; use --engine sim"
 
 
 @dataclass(frozen=True)
@@ -27,12 +27,14 @@ class RoundRecord:
         effects: the entries of each actor's `EffectLog`.
         dead_memories: the earliest time of each memory's crash, in seconds since the start of the round.
         why_no_trace: the reason why no trace can be built, or an empty string if one can.
+        came_to_rest: whether the round was followed until its processes, which go on after deciding, were idle.
     """
 
     reports: Sequence[InstanceReport]
     effects: Sequence[Sequence[int]] = ()
     dead_memories: Mapping[int, float] = field(default_factory=dict)
     why_no_trace: str = NOT_TRACED
+    came_to_rest: bool = False
 
 
 def observe(scenario: Scenario, record: RoundRecord) -> Observation:
@@ -46,9 +48,10 @@ def observe(scenario: Scenario, record: RoundRecord) -> Observation:
     own_events = [event for log in logs.values() for event in log] if trace is None else trace
     log = sorted(_of_correct_processes(own_events, byzantine), key=attrgetter("time"))
     unknown = dict.fromkeys(("trace", "log"), record.why_no_trace) if trace is None else {}
-    if any(report.waiting_for for report in alive):
+    ended = record.came_to_rest or not any(report.waiting_for for report in alive)
+    if not ended:
         unknown["survivors"] = STILL_RUNNING
-    is_at_rest = "survivors" not in unknown and 2 * len(record.dead_memories) < scenario.memories
+    has_survivors = ended and 2 * len(record.dead_memories) < scenario.memories
     unharmed = {report.process for report in reports if not (report.stopped or report.restarted)}
     return Observation(
         protocol=scenario.protocol,
@@ -65,7 +68,7 @@ def observe(scenario: Scenario, record: RoundRecord) -> Observation:
         absent={report.process: report.absent for report in alive if report.absent},
         trace=trace,
         byzantine=frozenset(byzantine),
-        survivors=frozenset(report.process for report in alive if is_at_rest),
+        survivors=frozenset(report.process for report in alive if has_survivors),
         signatures={report.process: report.signatures for report in correct if any(report.signatures)},
         rounds_taken=max((report.rounds_taken for report in correct if report.decided), default=0),
         refused_by_devices={
@@ -74,6 +77,8 @@ def observe(scenario: Scenario, record: RoundRecord) -> Observation:
         log=log,
         graph=scenario.graph,
         crashed=frozenset(range(scenario.n)) - unharmed,
+        crashed_memories=frozenset(record.dead_memories),
+        ended=ended,
         live=True,
         unknown=unknown,
     )
@@ -82,7 +87,8 @@ def observe(scenario: Scenario, record: RoundRecord) -> Observation:
 def _build_trace(scenario: Scenario, logs: Mapping[int, Sequence[Event]], record: RoundRecord) -> tuple[Event, ...]:
     # No actor was lost, so a process without a log had crashed before the round.
     every = {process: logs.get(process, [Crashed(0.0, "process", process)]) for process in range(scenario.n)}
-    return tuple(merge_trace(scenario, every, order_effects(record.effects), record.dead_memories))
+    returned = {report.process for report in record.reports if not (report.waiting_for or report.stopped)}
+    return tuple(merge_trace(scenario, every, order_effects(record.effects), record.dead_memories, returned))
 
 
 def _of_correct_processes(events: Sequence[Event], byzantine: Mapping[int, object]) -> list[Event]:

@@ -1,11 +1,13 @@
 """Follows one round on all process actors, ends it when no process is awaited any more, and collects the reports.
 
 A round does not wait for a process that is Byzantine, has crashed or restarted, is on an unreachable node, or is cut
-off from every process that has decided.
+off from every process that has decided. If the protocol's own checks must see what its processes do after deciding, the
+round lasts until they have been idle for a whole interval between two requests for their status.
 """
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
@@ -17,6 +19,7 @@ from ray.exceptions import RayActorError
 from rayrdma.actors.laboratory.participants import Participant, Participants
 from rayrdma.actors.laboratory.wiring import ACTORS_ANSWER, FIRST_TURN, HostStatus, InstanceReport
 from rayrdma.actors.process.omega import HANG_TIMEOUT_S
+from rayrdma.laboratory.checks.registry import must_come_to_rest
 from rayrdma.laboratory.faults.network import Network
 from rayrdma.laboratory.faults.plan import Restart
 from rayrdma.laboratory.inputs.scenario import Scenario
@@ -37,6 +40,7 @@ class RunningHost:
         awaited: its processes that the round is waiting for.
         heard_at: the monotonic time of its latest ``status``.
         stuck_s: how long its current turn has lasted. This counts statuses, so it omits a pause of the whole actor.
+        idle_since: the time of the first in the latest series of statuses between which its processes did nothing.
     """
 
     party: Participant
@@ -45,6 +49,7 @@ class RunningHost:
     heard_at: float = 0.0
     is_asked: bool = False
     stuck_s: float = 0.0
+    idle_since: float = math.inf
 
 
 class RoundMonitor:
@@ -58,6 +63,7 @@ class RoundMonitor:
         settled: the correct processes that are known to have decided, or to have no work left.
         restarted: the restarts that have been reported.
         reporters: the actors that have delivered their reports.
+        came_to_rest: whether the round was ended because all processes were idle.
     """
 
     def __init__(
@@ -84,6 +90,9 @@ class RoundMonitor:
         self.settled: set[int] = set()
         self.restarted: set[Restart] = set()
         self.reporters: list[Participant] = []
+        self.came_to_rest = False
+        self._must_rest = must_come_to_rest(scenario.protocol)
+        self._last_report_at = 0.0
 
     def run(self) -> list[InstanceReport]:
         """Run the round, and return the reports of the processes whose actors have survived.
@@ -148,9 +157,18 @@ class RoundMonitor:
         awaited = {process for host in self._hosts.values() for process in host.awaited}
         if awaited and not self._network.separates(awaited, self.settled, self._clock()):
             return None
+        if self._must_rest and not awaited:
+            self.came_to_rest = self._is_at_rest()
+            if not self.came_to_rest:
+                return None
         for host in self._hosts.values():
             host.party.actor.end_round.remote(self._instance)
         return awaited
+
+    def _is_at_rest(self) -> bool:
+        """Return whether all actors were idle during one common interval, after the last of the others had left."""
+        since = max(self._last_report_at, *(host.idle_since for host in self._hosts.values()))
+        return all(host.heard_at > since + STATUS_INTERVAL_S / 2 for host in self._hosts.values())
 
     def _handle_next_result(self, timeout: float) -> None:
         done, _ = ray.wait([*self._calls], num_returns=1, timeout=timeout)
@@ -169,6 +187,7 @@ class RoundMonitor:
         del self._hosts[host.party.id]
         self._reports += reports
         self.reporters.append(host.party)
+        self._last_report_at = time.monotonic()
         self.settled |= {each.process for each in reports if each.settled and not each.stopped} - self._byzantine
         self._participants.dead_processes.update(each.process for each in reports if each.stopped)
         self.restarted.update(fault for each in reports for fault in each.restarted)
@@ -201,6 +220,10 @@ class RoundMonitor:
             self.settled |= status.settled - self._byzantine
         if earlier is not None and status.delivered > earlier.delivered:
             self._last_delivery_at = host.heard_at
+        if status.is_expecting or status.instance != self._instance:
+            host.idle_since = math.inf
+        elif earlier is None or earlier.activity != status.activity or host.idle_since == math.inf:
+            host.idle_since = host.heard_at
         is_same_turn = earlier is not None and status.current is not None and status.turns == earlier.turns
         host.stuck_s = host.stuck_s + STATUS_INTERVAL_S if is_same_turn else 0.0
         _check_gives_way(host, HANG_TIMEOUT_S)

@@ -130,6 +130,8 @@ class HostStatus:
         settled: those that have decided, or have no work left.
         delivered: the number of messages that its processes have got.
         turns: the number of turns that they have started.
+        activity: a count that grows with whatever its correct processes do, apart from polling memories.
+        is_expecting: whether one of them waits for a timer or the end of a pause, or a message is being held back.
         current: the process that is taking its turn, or None.
         place: the source location that it is executing, if its turn has lasted since the previous status.
     """
@@ -140,6 +142,8 @@ class HostStatus:
     crashed: set[int]
     delivered: int
     turns: int
+    activity: int
+    is_expecting: bool
     current: int | None
     place: str
 

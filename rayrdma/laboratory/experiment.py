@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 
 from rayrdma.clusters.needs import Needs
 from rayrdma.clusters.placement import Placement
+from rayrdma.laboratory.checks.registry import must_come_to_rest
 from rayrdma.laboratory.faults.byzantine import RENAMED_BEHAVIOURS
 from rayrdma.laboratory.faults.plan import Byzantine, CrashSet, Fault, MachineCrash, Partition, expand_node_faults
 from rayrdma.laboratory.inputs.event_limit import check_event_limit
@@ -429,7 +430,9 @@ def _run_live(scenario: Scenario, recording: Recording, progress: Progress | Non
 
     with Coordinator.start(scenario, activity) as coordinator:
         for observation in coordinator.rounds():
-            decided = recording.add(observation)
+            # A round does not wait for those who are cut off, and without own checks not for those who go on.
+            is_over = observation.ended or bool(observation.absent) or not must_come_to_rest(scenario.protocol)
+            decided = recording.add(observation, is_over)
             recording.transports, recording.messages = coordinator.transports, coordinator.messages
             recording.queue_pairs, recording.machines = coordinator.queue_pairs, coordinator.machines
             recording.addresses = coordinator.addresses

@@ -16,7 +16,8 @@ from rayrdma.actors.laboratory.wiring import FIRST_TURN, InstanceReport
 from rayrdma.actors.process.live_process import DUE, MAX_MESSAGES_PER_STEP, LiveProcess
 from rayrdma.model.errors import ProtocolError
 from rayrdma.model.regions import Record, Value
-from rayrdma.model.trace import Crashed, Event, Paused, Resumed, snapshot_note
+from rayrdma.model.trace import Crashed, Event, Paused, Resumed, snapshot
+from rayrdma.model.waits import Sleep
 
 MAX_OPERATIONS_PER_TURN = 128
 """Shared memory responds within the call, so without this limit a loop that polls it would never yield (X3). It
@@ -37,6 +38,7 @@ class HostedProcess(LiveProcess):
         self._recorder = recorder
         self._crashed_at = 0.0
         self._is_paused = False
+        self._acts = 0
         super().__init__(*args, inbox=mailbox, outbox=mailbox, trace=recorder is not None, **kwargs)
         self.input = value
         self.mailbox = mailbox
@@ -61,12 +63,18 @@ class HostedProcess(LiveProcess):
 
     def note(self, what: str, value: Any) -> None:
         if self.log is not None and not self.stopped:
-            super().note(what, snapshot_note(value))
+            self._acts += 1
+            super().note(what, snapshot(value))
+
+    def _start_timer(self, sleep: Sleep, duration: float) -> None:
+        self._acts += 1
+        super()._start_timer(sleep, duration)
 
     def _on_decide(self) -> None:
         if self.stopped:  # the process has crashed earlier in this turn
             self.decided = False
         elif self.instead is None:  # as in the simulator, a Byzantine process makes no decision
+            self.decision = snapshot(self.decision)
             super()._on_decide()
 
     @property
@@ -107,6 +115,17 @@ class HostedProcess(LiveProcess):
         """The monotonic time at which the process's first timer is due, or infinity."""
         timers = [*self._timers, *self._pollers]
         return min(map(DUE, timers)) if timers else math.inf
+
+    @property
+    def activity(self) -> int:
+        """A count of the process's messages, changes of memories, notes and timers."""
+        return self.mailbox.delivered + self._changes + self._acts
+
+    @property
+    def is_expecting(self) -> bool:
+        """Whether the process has a step ahead that needs no message and no change of a memory."""
+        has_timer = any(sleep.waiter is not None for _, sleep, _ in self._timers)
+        return not self.finished and (has_timer or self._is_paused or bool(self.mailbox.envelopes))
 
     def unreceived(self) -> Iterator[tuple[int, Record]]:
         """Yield the messages that have arrived and that the protocol has not asked for, with their senders."""

@@ -255,6 +255,7 @@ class ProcessGroup:
         if latest == instance:
             self._channel.gone = {*self._channel.gone, *gone}
         processes = scheduler.processes
+        correct = [process for id, process in processes.items() if id not in self._behaviours]
         return HostStatus(
             instance=latest,
             awaited={id for id in scheduler.awaited.copy() if not processes[id].restarted},
@@ -262,6 +263,8 @@ class ProcessGroup:
             crashed=self._faults.crashed.copy(),
             delivered=sum(process.mailbox.delivered for process in processes.values()),
             turns=scheduler.turns,
+            activity=sum(process.activity for process in correct),
+            is_expecting=scheduler.router.is_holding or any(process.is_expecting for process in correct),
             current=scheduler.current,
             place=self._place_if_stuck(),
         )

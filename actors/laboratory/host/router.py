@@ -16,6 +16,7 @@ from rayrdma.actors.laboratory.host.partitions import LiveNetwork
 from rayrdma.model.errors import ProtocolError, UsageError
 from rayrdma.model.protocol import Protocol, explain_malformed, read_message
 from rayrdma.model.regions import ENCODE, Record
+from rayrdma.model.trace import is_immutable
 from rayrdma.transports.links import Envelope
 
 MESSAGE_BYTES = 65_536
@@ -149,6 +150,11 @@ class Router:
                     self._deliver(parcel)
 
     @property
+    def is_holding(self) -> bool:
+        """Whether a partition or a full link is holding back a message."""
+        return bool(self._held or self.channel.unsent)
+
+    @property
     def next_release(self) -> float:
         """The monotonic time at which a partition releases the next message, or infinity."""
         return self._held[0][0] if self._held else math.inf
@@ -162,7 +168,7 @@ class Router:
                 f"p{parcel.sender} sent a message that does not match its annotations: "
                 f"{explain_malformed(self._protocol, parcel.payload)}; correct the value or the annotation"
             )
-        if len(parcel.receivers) > 1 and not _is_immutable(message):
+        if len(parcel.receivers) > 1 and not is_immutable(message):
             # A receiver that modified a shared message would change what the sender has told the others.
             for receiver in filter(self.mailboxes.__contains__, parcel.receivers):
                 self._deliver(Parcel(parcel.sender, [receiver], parcel.depth, parcel.payload))
@@ -199,11 +205,3 @@ class Router:
             yield from ((envelope.sender, envelope.payload) for envelope in mailbox.envelopes)
         for parcels in self.channel.unsent.values():
             yield from ((parcel.sender, parcel) for parcel, _ in parcels)
-
-
-def _is_immutable(message: Record) -> bool:
-    try:
-        hash(message)
-    except TypeError:
-        return False
-    return True

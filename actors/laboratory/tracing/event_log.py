@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from copy import deepcopy
 from typing import Any
 
 from msgspec.structs import replace
@@ -12,7 +11,7 @@ from rayrdma.laboratory.inputs.event_limit import BYTES_PER_EVENT
 from rayrdma.model.operations import COMPARE_AND_SWAP, map_stored_values
 from rayrdma.model.protocol import Protocol, read_message
 from rayrdma.model.regions import ENCODE, Record, Region
-from rayrdma.model.trace import Decided, Delivered, Event, Issued, Noted, Responded, Sent
+from rayrdma.model.trace import Decided, Delivered, Event, Issued, Noted, Responded, Sent, snapshot
 
 
 class Recorder:
@@ -29,7 +28,7 @@ class Recorder:
         self._regions = regions
         self._messages: dict[bytes, Record | None] = {}
 
-    def snapshot(self, event: Event) -> Event | None:
+    def copy(self, event: Event) -> Event | None:
         """Return a copy that the protocol cannot change, or None for a message that no process can decode."""
         self.used += 1
         if type(event) is Sent or type(event) is Delivered:
@@ -39,7 +38,7 @@ class Recorder:
             return replace(event, argument=self._stored_argument(event))
         if type(event) is Responded:
             self._encode(event.response)
-            return replace(event, response=_copy_if_mutable(event.response))
+            return replace(event, response=snapshot(event.response))
         return event
 
     def _encode(self, value: Any) -> bytes:
@@ -76,15 +75,7 @@ class EventLog(list[Event]):
         if event.process != self._process:  # a Byzantine behaviour has changed its id, which nobody else sees
             event = replace(event, process=self._process)
         if recorder.used <= recorder.limit:
-            if (snapshot := recorder.snapshot(event)) is not None:
-                super().append(snapshot)
+            if (copy := recorder.copy(event)) is not None:
+                super().append(copy)
         elif recorder.protocol.clients and isinstance(event, Decided | Noted):  # these are the outcome of a log
             super().append(event)
-
-
-def _copy_if_mutable(value: Any) -> Any:
-    try:
-        hash(value)
-    except TypeError:
-        return deepcopy(value)
-    return value

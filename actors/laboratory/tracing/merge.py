@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 from bisect import bisect_left
 from collections import defaultdict, deque
-from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from heapq import heappop, heappush
 from operator import attrgetter
@@ -19,9 +19,10 @@ from msgspec.structs import replace
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.graph import reachable_memories
 from rayrdma.model.memory import Memory
-from rayrdma.model.trace import Crashed, Delivered, Event, Issued, Responded, Sent, TookEffect
+from rayrdma.model.trace import Crashed, Delivered, Event, Issued, Responded, Sent, TookEffect, remove_same
 
-Token = tuple[Hashable, Any]
+Channel = tuple[type[Event], int, int]
+Token = tuple[Channel, Any]
 """What one event provides and another consumes: a channel, such as the link between two processes, and its content."""
 
 
@@ -30,6 +31,7 @@ def merge_trace(
     logs: Mapping[int, Sequence[Event]],
     orders: Mapping[int, Sequence[int]],
     dead_memories: Mapping[int, float],
+    returned: Container[int] = (),
 ) -> list[Event]:
     """Return the trace of a round.
 
@@ -37,10 +39,12 @@ def merge_trace(
         logs: the events of each process, in its own order.
         orders: for each memory, the process of each operation that took effect there.
         dead_memories: the earliest time of each memory's crash.
+        returned: the live processes that had returned. Their hosts discard what the simulator would still deliver.
     """
     streams = [Stream(deque(log), keeps_intervals=True) for log in logs.values()]
     streams += [Stream(deque(effects), keeps_intervals=False) for effects in _effects(scenario, logs, orders)]
-    return _with_crashes(list(_Merger(streams).events()), dead_memories)
+    merger = _Merger(streams)
+    return _with_crashes([*merger.events(), *merger.deliver_rest(returned)], dead_memories)
 
 
 def _effects(
@@ -114,8 +118,8 @@ class _Merger:
     def __init__(self, streams: Sequence[Stream]) -> None:
         self._streams = streams
         self._ready = sorted((stream.due, number) for number, stream in enumerate(streams) if stream.events)
-        self._provided: dict[Hashable, list[Any]] = defaultdict(list)
-        self._waiting: dict[Hashable, int] = {}
+        self._provided: dict[Channel, list[Any]] = defaultdict(list)
+        self._waiting: dict[Channel, int] = {}
         self._now = 0.0
 
     def events(self) -> Iterator[Event]:
@@ -127,16 +131,21 @@ class _Merger:
             if self._consume_cause(number):
                 yield self._take(number)
 
+    def deliver_rest(self, receivers: Container[int]) -> Iterator[Delivered]:
+        """Yield the delivery of each message to one of the receivers that is still in flight after `events`."""
+        for (kind, sender, receiver), messages in self._provided.items():
+            if kind is Sent and receiver in receivers:
+                yield from (Delivered(self._now, receiver, sender, message) for message in messages)
+
     def _consume_cause(self, number: int) -> bool:
         """Consume what the next event of a stream needs. If that is missing, make the stream wait and return False."""
         if (token := _needed_by(self._streams[number].events[0])) is None:
             return True
         channel, content = token
         contents = self._provided[channel]
-        if content not in contents:
+        if not remove_same(contents, content):
             self._waiting[channel] = number
             return False
-        contents.remove(content)
         if not contents:
             del self._provided[channel]
         return True

@@ -30,6 +30,7 @@ def locate_violation(check: Check, observation: Observation) -> int | None:
             undecided={},
             survivors=frozenset(),
             crashed=frozenset(crashed | {each.process for each in prefix if isinstance(each, Restarted)}),
+            ended=False,
             derived={},
         )
         try:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 import msgspec
@@ -39,6 +40,8 @@ from rayrdma.model.trace import (
     Resumed,
     Sent,
     TookEffect,
+    is_same,
+    remove_same,
 )
 
 from .observation import Check, Observation, Violation, cached_per_observation
@@ -174,7 +177,7 @@ def registers_hold_what_was_written(observation: Observation) -> Violation | Non
     A refused write must have no effect.
     """
     for effect in replay(observation):
-        if effect.event.response != effect.response:
+        if not is_same(effect.event.response, effect.response):
             return Violation(
                 "registers",
                 f"{_describe(effect.event)} gave {effect.event.response!r}, "
@@ -216,7 +219,7 @@ def one_outstanding_operation(observation: Observation) -> Violation | None:
         elif type(event) is Responded:
             key = event.process, event.memory
             effect = done.pop(key, None)
-            if effect is None or effect.number != event.number or effect.response != event.response:
+            if effect is None or effect.number != event.number or not is_same(effect.response, event.response):
                 return Violation(
                     "one outstanding operation",
                     f"p{event.process} got the answer {event.response!r} to its operation {event.number}, "
@@ -256,9 +259,8 @@ def links_neither_make_nor_repeat(observation: Observation) -> Violation | None:
             in_flight.setdefault((event.process, event.to), []).append(event.message)
         elif type(event) is Delivered:
             sent = in_flight.get((event.sender, event.process), [])
-            if event.message not in sent:
+            if not remove_same(sent, event.message):
                 return Violation("links", f"p{event.process} received {event.message!r}, not sent by p{event.sender}")
-            sent.remove(event.message)
     return None
 
 
@@ -314,13 +316,8 @@ def _matches_issued(issued: Issued, event: TookEffect) -> bool:
         requested = done if done <= requested else None
     elif issued.operation is WRITE_RANGE:
         requested = requested[: len(done)]
-    return (issued.number, issued.operation, issued.region, issued.register, requested) == (
-        event.number,
-        event.operation,
-        event.region,
-        event.register,
-        done,
-    )
+    place = attrgetter("number", "operation", "region", "register")
+    return place(issued) == place(event) and is_same(requested, done)
 
 
 def _merge_range_parts(before: TookEffect | None, event: TookEffect) -> TookEffect:

@@ -38,7 +38,7 @@ class Observation:
             without one is reported as not run.
         byzantine: the Byzantine processes. Invariants do not constrain them, and they make no decisions.
         survivors: the correct processes that are alive at the end. Empty unless the run ended with no further event
-            possible and a majority of the memories still responding. A run on Ray knows that only if all have returned.
+            possible and a majority of the memories still responding.
         signatures: (signatures created, signatures verified) for each process that used any.
         rounds_taken: in a randomised protocol, the highest number of rounds that a process took to decide; otherwise 0.
         refused_by_devices: the number of operations that the memories' devices refused, for each process, correct or
@@ -46,6 +46,9 @@ class Observation:
         log: the events that processes observed in a live run, if they recorded them. Effects on memories are missing.
         derived: results that several checks share.
         crashed: the processes that have crashed or restarted.
+        crashed_memories: the memories that have crashed.
+        ended: whether nothing more could happen. A search also checks the beginnings of runs, so a check that demands
+            an event must pass while this is False.
         live: whether the run was on Ray, where times are in seconds. In the simulator they are in delays.
         unknown: the names of the attributes that the run could not determine, each with the reason.
     """
@@ -68,6 +71,8 @@ class Observation:
     graph: Graph | None = None
     derived: dict[Any, Any] = field(default_factory=dict, repr=False, compare=False)
     crashed: frozenset[int] = frozenset()
+    crashed_memories: frozenset[int] = frozenset()
+    ended: bool = True
     live: bool = False
     unknown: Mapping[str, str] = field(default_factory=dict)
 

@@ -66,7 +66,7 @@ def commit_validity(observation: Observation) -> Violation | None:
 
 def abort_validity(observation: Observation) -> Violation | None:
     """Check that an abort has a reason. A timeout cannot tell a slow process from a dead one, so a suspicion is one."""
-    if _opponents(observation) or observation.crashed or observation.byzantine:
+    if _opponents(observation) or observation.crashed or observation.crashed_memories or observation.byzantine:
         return None
     for decided in observation.decisions:
         if decided.value == ABORT and not notes(observation, SUSPECTS):
@@ -105,7 +105,7 @@ class NoCreation:
 
     def __call__(self, observation: Observation) -> Violation | None:
         if self.sender >= observation.n:
-            raise UnfitScenario(f"the sender p{self.sender} does not exist; use at least {self.sender + 1} processes")
+            raise UnfitScenario(f"the sender p{self.sender} does not exist; set needs_processes = {self.sender + 1}")
         if self.sender in observation.byzantine:
             return None
         sent = observation.inputs[self.sender]

@@ -21,6 +21,7 @@ from rayrdma.model.tasks import Shortfall
 DECIDED, DONE, VIOLATED, BLOCKED, UNKNOWN = "decided", "done", "violated", "blocked", "unknown"
 EXIT_CODES = {DECIDED: 0, DONE: 0, VIOLATED: 1, BLOCKED: 2, UNKNOWN: 2}
 CUT_SHORT = "the run was cut short: it reached the limit of --max-events, or the play does not end with 'and so on'"
+STILL_ACTIVE = "processes were still active at the timeout, so their own checks saw only a part; raise --timeout"
 
 
 class Round(msgspec.Struct, frozen=True):
@@ -166,7 +167,7 @@ def judge(observation: Observation, checked: Sequence[Checked], ended: bool) -> 
     if waits := blocked(observation):
         return BLOCKED, "; ".join(_describe_waits(waits))
     if not ended:
-        return UNKNOWN, CUT_SHORT
+        return UNKNOWN, STILL_ACTIVE if observation.live else CUT_SHORT
     if missed := [each for each in checked if each.is_required and each.not_run]:
         return UNKNOWN, f"the check {missed[0].check.__name__} could not run: {missed[0].not_run}"
     if not observation.protocol.decides:

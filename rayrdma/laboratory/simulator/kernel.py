@@ -42,7 +42,7 @@ from rayrdma.model.outcomes import NAK
 from rayrdma.model.protocol import Protocol, create_protocol, read_message
 from rayrdma.model.regions import ENCODE, Record, Region, Value
 from rayrdma.model.tasks import Task
-from rayrdma.model.trace import Decided, Delivered, Issued, Responded, Restarted, Sent, TookEffect
+from rayrdma.model.trace import Decided, Delivered, Issued, Responded, Restarted, Sent, TookEffect, snapshot
 from rayrdma.model.waits import Change, Sleep, Watch
 
 from .faults import FaultInjector, create_byzantine_behaviours
@@ -297,7 +297,7 @@ class Kernel(Engine):
         self.at(self.now + duration, DELIVERY, self._timer, (process, sleep, process.current.depth))
 
     def decided(self, process: SimulatedProcess) -> None:
-        decided = Decided(self.now, process.id, process.decision, process.decision_depth, process.slot)
+        decided = Decided(self.now, process.id, snapshot(process.decision), process.decision_depth, process.slot)
         earlier = [one for one in self.decisions if one.process == process.id] if process.restarts else ()
         if any((one.value, one.slot) == (decided.value, decided.slot) for one in earlier):
             return  # the process made the same decision before it restarted

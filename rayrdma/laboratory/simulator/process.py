@@ -14,7 +14,7 @@ from rayrdma.model.operations import Operation
 from rayrdma.model.process import Process
 from rayrdma.model.regions import Record, Region
 from rayrdma.model.signatures import Signatures
-from rayrdma.model.trace import Noted, Refused, snapshot_note
+from rayrdma.model.trace import Noted, Refused, snapshot
 from rayrdma.model.waits import Change, Sleep, Watch
 
 from .keys import identities
@@ -117,7 +117,7 @@ class SimulatedProcess(Process):
 
     def note(self, what: str, value: Any) -> None:
         if self._kernel.trace is not None:
-            self._kernel.trace.append(Noted(self._kernel.now, self.id, what, snapshot_note(value)))
+            self._kernel.trace.append(Noted(self._kernel.now, self.id, what, snapshot(value)))
 
     def refuse(self, liar: int, why: str) -> None:
         if self._kernel.trace is not None:

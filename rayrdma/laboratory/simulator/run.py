@@ -35,6 +35,8 @@ def observe(kernel: Kernel) -> Observation:
         signatures=kernel.signatures(),
         rounds_taken=kernel.rounds_taken(),
         crashed=frozenset(process.id for process in kernel.processes if process.crashed or process.restarts),
+        crashed_memories=frozenset(kernel.world.dead_memories),
+        ended=kernel.quiescent,
         unknown=NO_TRACE if kernel.trace is None else {},
     )
 

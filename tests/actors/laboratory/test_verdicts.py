@@ -27,7 +27,7 @@ from rayrdma.actors.laboratory.coordinator import Coordinator
 from rayrdma.events import Crashed, Paused, Resumed
 from rayrdma.laboratory.checks.registry import run_checks
 from rayrdma.protocols import NAMED
-from tests.laboratory.checks.cases import Case, NoLock, SpinLock, cases, compare_engines, names_with
+from tests.laboratory.checks.cases import Case, Lingering, NoLock, SpinLock, cases, compare_engines, names_with
 
 pytestmark = [pytest.mark.live, pytest.mark.slow, pytest.mark.usefixtures("on_ray")]
 
@@ -86,6 +86,17 @@ def test_a_trace_that_is_too_long_gives_no_verdict():
     result = Case(SpinLock, "").run("ray", 0, max_events=20)
     assert (result.verdict, result.exit_code) == ("unknown", 2)
     assert result.reason == "the check one_holder could not run: the trace has more than 20 events; raise --max-events"
+
+
+def test_a_protocol_that_never_comes_to_rest_gives_its_own_checks_no_verdict():
+    class Beating(Lingering):
+        async def propose(self, value):
+            self.process.decide("v0")
+            while True:
+                await self.process.sleep(10)
+
+    result = Case(Beating, "").run("ray", 0, timeout=2)
+    assert (result.verdict, "still active at the timeout" in result.reason) == ("unknown", True)
 
 
 def test_a_lost_actor_leaves_the_own_check_not_run():

@@ -19,7 +19,7 @@ from rayrdma import (
     Violation,
     everyone,
 )
-from rayrdma.events import Noted, TookEffect
+from rayrdma.events import Delivered, Noted, Sent, TookEffect
 from rayrdma.laboratory.checks.model import MODEL, delays
 from rayrdma.laboratory.checks.registry import name_of
 from rayrdma.laboratory.inputs.reference import resolve_behaviour
@@ -134,6 +134,61 @@ class Stubborn(Swap):
         self.process.decide(Held(self.process.id))
 
 
+def at_most_one_noted(observation):
+    wrong = [event for event in observation.trace if isinstance(event, Noted) and len(event.value[1]) > 1]
+    return Violation("at most one noted", str(wrong[0].value)) if wrong else None
+
+
+class Measure(Record, frozen=True):
+    value: float
+
+
+class Lingering(Protocol):
+    """Goes on after deciding, and notes a list that it changes afterwards."""
+
+    name = "lingering"
+    needs_memories = elects = False
+    goes_on = True
+    checks = (at_most_one_noted,)
+    noted = (0,)
+
+    async def propose(self, value):
+        self.process.decide("v0")
+        await self.process.sleep(300)
+        holders = list(self.noted)
+        self.process.note("holders", ("first", holders))
+        holders[:] = [0, 1] if len(holders) == 1 else []
+        await self.process.event()
+
+
+class WrongLater(Lingering):
+    name = "wrong-later"
+    noted = (0, 1)
+
+
+def all_delivered(observation):
+    counts = [sum(isinstance(event, kind) for event in observation.trace) for kind in (Sent, Delivered)]
+    return Violation("all delivered", str(counts)) if observation.ended and counts[0] != counts[1] else None
+
+
+class Hasty(Protocol):
+    """Sends and stores a value that does not equal itself, and returns before most messages arrive."""
+
+    name = "hasty"
+    elects = decides = False
+    messages = (Measure,)
+    problem = (all_delivered,)
+
+    @classmethod
+    def regions(cls, n):
+        return [Region("cell", 1, everyone(n), of=float)]
+
+    async def propose(self, value):
+        await self.process.write(0, "cell", 0, float("nan"))
+        self.process.broadcast(Measure(await self.process.read(0, "cell", 0)))
+        await self.process.receive(Measure)
+
+
 @dataclass(frozen=True)
 class Case:
     protocol: object
@@ -165,6 +220,9 @@ def cases():
         Case(Swap, "decided", (Crash(process=0, at=After("swap", 1)),)),
         Case(Stubborn, "violated", (Byzantine(3, "silent"),)),
         Case(Typed, "decided", (Byzantine(3, SwapsGarbage),)),
+        Case(Lingering, "decided"),
+        Case(WrongLater, "violated"),
+        Case(Hasty, "done"),
         Case("set_agreement.py:TwoSet", "decided", (Crash(process=0),)),
         Case("set_agreement.py:ThreeAnnouncers", "violated"),
         Case("commit.py:SwapCommit", "decided", (Crash(process=2),), (1, 1, 1, 1)),

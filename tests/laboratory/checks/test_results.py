@@ -159,6 +159,20 @@ def test_a_mistake_is_refused_with_its_remedy(mistake, text):
         mistake()
 
 
+def test_an_abort_needs_no_suspicion_if_a_memory_has_crashed():
+    protocol = deciding(lambda id, value: "abort", problem=atomic_commit(), needs_memories=True)
+    assert Experiment(protocol, [1, 1], faults=[Crash(memory=0)]).run().verdict == "decided"
+
+
+def test_a_decision_is_kept_as_it_was_made():
+    async def propose(self, value):
+        decision = [value]
+        self.process.decide(decision)
+        decision.clear()
+
+    assert Experiment(deciding(max, problem=(), propose=propose)).run().decisions["p1"] == ["v1"]
+
+
 def test_a_state_that_only_a_search_demands_changes_no_verdict_of_a_run():
     protocol = resolve(f"{PROBLEMS}/commit.py:SwapCommit")
     aborted, committed = (Experiment(protocol, votes).run() for votes in ([1, 0], [1, 1]))
