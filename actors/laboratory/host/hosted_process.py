@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import time
 from collections import defaultdict
 from collections.abc import Iterator
 from pickle import PicklingError
@@ -71,11 +72,13 @@ class HostedProcess(LiveProcess):
         super()._start_timer(sleep, duration)
 
     def _on_decide(self) -> None:
+        decided_ns = time.perf_counter_ns()  # first, because a decision over shm takes only microseconds
         if self.stopped:  # the process has crashed earlier in this turn
             self.decided = False
         elif self.instead is None:  # as in the simulator, a Byzantine process makes no decision
             self.decision = snapshot(self.decision)
             super()._on_decide()
+            self.decided_ns = decided_ns
 
     @property
     def has_begun(self) -> bool:
