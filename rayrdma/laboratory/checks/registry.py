@@ -127,7 +127,7 @@ def demands_trace(protocol: type[Protocol]) -> bool:
 
 
 def must_come_to_rest(protocol: type[Protocol]) -> bool:
-    """Return whether a round on Ray must outlast its decisions, because own checks must see what follows them."""
+    """Return whether a run must outlast its decisions, because own checks must see what follows them."""
     return protocol.goes_on and not protocol.clients and demands_trace(protocol)
 
 

@@ -96,7 +96,7 @@ def test_a_state_that_no_run_reaches_gives_no_verdict():
     def p2_wins(observation):
         return any(each.value == "v2" for each in observation.decisions)
 
-    found = explore(type("Goal", (Helpful,), {"checks": (p2_wins,)}), 5, max_events=20)
+    found = explore(type("Goal", (BreaksAtSix,), {"checks": (p2_wins,)}), 5)
     assert (found.verdict, found.exit_code, found.goals["p2 wins"]) == ("unknown", 2, 0)
     assert found.untested == ["no run reached the state 'p2 wins'; it is unreachable, or needs a larger search"]
 
@@ -189,8 +189,9 @@ def test_a_check_that_raises_is_an_error_and_no_violation():
         explore(type("Typo", (BreaksAtSix,), {"checks": (lambda observation: observation.tracee,)}), 3)
 
 
-def test_a_run_that_continues_after_its_decisions_must_end_unless_it_goes_on():
-    assert explore(type("Busy", (Helpful,), {"goes_on": False}), 3, max_events=20).verdict == "unknown"
+@pytest.mark.parametrize("attributes", [{"goes_on": False}, {"checks": (lambda observation: None,)}])
+def test_a_run_must_end_after_its_decisions_unless_it_goes_on_without_own_checks(attributes):
+    assert explore(type("Busy", (Helpful,), attributes), 3, max_events=20).verdict == "unknown"
 
 
 def test_a_best_effort_broadcast_is_caught():

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from rayrdma.laboratory.checks.goals import goals_met
 from rayrdma.laboratory.checks.observation import Observation, Violation
 from rayrdma.laboratory.checks.outcome import OUTCOME, blocked
-from rayrdma.laboratory.checks.registry import CheckFailed, check, declared_checks, has_invariants
+from rayrdma.laboratory.checks.registry import CheckFailed, check, declared_checks, has_invariants, must_come_to_rest
 from rayrdma.laboratory.faults.misfit import BehaviourMisfit
 from rayrdma.laboratory.faults.plan import Crash, LostCompletion
 from rayrdma.laboratory.inputs.scenario import Scenario
@@ -114,7 +114,9 @@ class Case:
                 failure = error
             wrong = [Violation(PROTOCOL_ERROR_CHECK, str(error))]
         # A protocol that keeps helping the others may never be quiescent, but has terminated once all have decided.
-        ends_at_decisions = observation is not None and (short or self.scenario.protocol.goes_on)
+        protocol = self.scenario.protocol
+        may_go_on = protocol.goes_on and not must_come_to_rest(protocol)
+        ends_at_decisions = observation is not None and (short or may_go_on)
         ended = stepper.quiescent or (ends_at_decisions and not stepper.undecided())
         choices = tuple(stepper.choices)
         return CaseResult(choices, stepper.numbers, observation, tuple(wrong), goals, ended, misfit, failure)

@@ -243,7 +243,7 @@ def explore(
 
 def _untested_termination(tally: Tally) -> list[str]:
     """Return why the search says nothing about termination, or an empty list."""
-    remedy = "look for a livelock, raise --max-events, or set goes_on = True if processes keep running after deciding"
+    remedy = "look for a livelock or a timer that repeats for ever, or raise --max-events"
     if tally.endless is not None:
         seed, events = tally.endless
         return [f"the run of seed {seed} had not ended after {events:,} events; {remedy}"]
