@@ -21,6 +21,7 @@ from rayrdma.transports.links import Envelope
 
 MESSAGE_BYTES = 65_536
 MAX_RECEIVERS_PER_PARCEL = 8192
+MAX_FRAMES_PER_COLLECT = 100
 MAX_DELIVERIES_PER_COLLECT = 100_000
 """Further frames stay in their links until these messages are handled, which slows their senders down."""
 
@@ -91,6 +92,7 @@ class Router:
         self._held: list[tuple[float, int, int, Envelope]] = []  # by partitions
         self._numbers = count()
         self._unchecked_bytes = 0
+        self._is_receiving = False  # whether the latest `collect` has found a frame
 
     def send(self, sender: int, to: int, depth: int, message: Any) -> None:
         """Queue a message, which leaves at the next `flush` or sooner.
@@ -139,10 +141,14 @@ class Router:
             _, _, receiver, envelope = heappop(self._held)
             self._put(envelope, (receiver,))
         left = MAX_DELIVERIES_PER_COLLECT
-        # A frame per process: a lone process then handles its message before the costly search for another one.
-        for _ in range(len(self.mailboxes) or 1):
+        # After a lull, a lone process handles its message before the costly search for another one. From then on it
+        # must take frames in batches, or it would fall behind its senders for good.
+        frames = max(len(self.mailboxes), MAX_FRAMES_PER_COLLECT if self._is_receiving else 1)
+        self._is_receiving = False
+        for _ in range(frames):
             if left <= 0 or (arrived := self.channel.receive()) is None:
                 return
+            self._is_receiving = True
             host, parcels = arrived
             for parcel in parcels:
                 left -= len(parcel.receivers)

@@ -77,6 +77,18 @@ def test_a_host_speaks_only_for_its_own_processes():
         assert run_round([second])[2].value == "p1: it is me"
 
 
+def test_a_lone_process_takes_a_backlog_in_batches():
+    async def count(process):
+        for _ in range(200):
+            await process.receive(Word)
+
+    with hosts_of(scenario_of(count, 2), [0], [1]) as (_, second):
+        parcel = Parcel(0, [1], 1, ENCODE(Word("again")))
+        second._channel._arrived[1].extend((0, Bundle(1, number, [parcel])) for number in range(200))
+        assert run_round([second])[1].decided
+        assert second._scheduler.turns < 10
+
+
 def test_a_lost_frame_is_no_verdict():
     with hosts_of(scenario_of(first_word), *HALVES) as (first, second):
         first._outboxes["messages"].offer(2, Bundle(1, 1, []))
