@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from rayrdma.laboratory.checks.observation import Check, Observation, Violation
     from rayrdma.laboratory.checks.problems import atomic_commit, k_set_agreement, reliable_broadcast
     from rayrdma.laboratory.checks.sometimes import sometimes
+    from rayrdma.laboratory.costs import Costs
     from rayrdma.laboratory.experiment import Experiment, RunConfig, ScalingConfig, replay
     from rayrdma.laboratory.faults.behaviour import Behaviour, Facade
     from rayrdma.laboratory.faults.plan import (
@@ -102,6 +103,7 @@ _MODULES = {
     "laboratory.studies.exploration.exploration": "Exploration",
     "clusters.fault_tolerance": "FaultTolerance fault_tolerance",
     "clusters.topology": "Topology make_topology",
+    "laboratory.costs": "Costs",
     "laboratory.experiment": "Experiment RunConfig ScalingConfig replay",
     "laboratory.faults.behaviour": "Behaviour Facade",
     "laboratory.faults.plan": (
@@ -220,6 +222,7 @@ __all__ = [
     "k_set_agreement",
     "reliable_broadcast",
     "sometimes",
+    "Costs",
 ]
 
 

@@ -27,7 +27,7 @@ from rayrdma.actors.laboratory.node_monitor import NodeMonitor
 from rayrdma.actors.laboratory.observing import NOT_TRACED, RoundRecord
 from rayrdma.actors.laboratory.participants import Participant, Participants, get_setup_results
 from rayrdma.actors.laboratory.round_monitor import REPORT_GRACE_S, STATUS_INTERVAL_S, RoundMonitor
-from rayrdma.actors.laboratory.wiring import ActorTrace, Wiring
+from rayrdma.actors.laboratory.wiring import MAY_NEED_TIME, ActorTrace, Wiring
 from rayrdma.actors.process.sweeper import claim
 from rayrdma.actors.ray_support.cluster import Reaper
 from rayrdma.laboratory.faults.listing import list_parties
@@ -99,7 +99,9 @@ class CoordinatorHost:
         self._restarted |= self._round.restarted
         traces, why_no_trace = self._collect_traces(parties)
         effects = [each.effects for each in traces]
-        return RoundRecord(reports, effects, self._dead_memories(began_s), why_no_trace, self._round.came_to_rest)
+        dead_memories = self._dead_memories(began_s)
+        uncounted = len(self._round.uncounted)
+        return RoundRecord(reports, effects, dead_memories, why_no_trace, self._round.came_to_rest, uncounted)
 
     def _collect_traces(self, parties: Sequence[Participant]) -> tuple[list[ActorTrace], str]:
         """Return the traces of the actors that began the round, or else the reason why the round has no trace."""
@@ -141,9 +143,9 @@ class CoordinatorHost:
         """Return what, apart from the protocol, may have kept the last round from deciding."""
         found = [text for number, node in enumerate(self._nodes) if (text := self._describe_losses(number, node))]
         if self._round is not None and self._round.had_slow_actor:
-            found.append("an actor was too slow or paused, so a longer --timeout may help")
+            found.append(f"an actor was too slow or paused, so {MAY_NEED_TIME}")
         elif self._round is not None and self._round.was_busy_at_timeout:
-            found.append("messages were still arriving at the timeout, so a longer --timeout may help")
+            found.append(f"messages were still arriving at the timeout, so {MAY_NEED_TIME}")
         return found
 
     def _describe_losses(self, number: int, node: str) -> str:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from operator import attrgetter
 from typing import Any
 
 from rayrdma.actors.laboratory.by_value import load_result
+from rayrdma.actors.laboratory.ledger import count_costs
 from rayrdma.actors.laboratory.tracing.effects import order_effects
 from rayrdma.actors.laboratory.tracing.merge import merge_trace
 from rayrdma.actors.laboratory.wiring import InstanceReport
@@ -28,6 +30,7 @@ class RoundRecord:
         dead_memories: the earliest time of each memory's crash, in seconds since the start of the round.
         why_no_trace: the reason why no trace can be built, or an empty string if one can.
         came_to_rest: whether the round was followed until its processes, which go on after deciding, were idle.
+        uncounted: the number of correct processes whose costs were lost with their actors.
     """
 
     reports: Sequence[InstanceReport]
@@ -35,6 +38,7 @@ class RoundRecord:
     dead_memories: Mapping[int, float] = field(default_factory=dict)
     why_no_trace: str = NOT_TRACED
     came_to_rest: bool = False
+    uncounted: int = 0
 
 
 def observe(scenario: Scenario, record: RoundRecord) -> Observation:
@@ -81,6 +85,7 @@ def observe(scenario: Scenario, record: RoundRecord) -> Observation:
         ended=ended,
         live=True,
         unknown=unknown,
+        _count_costs=partial(count_costs, [each.spending for each in correct if each.spending], record.uncounted),
     )
 
 

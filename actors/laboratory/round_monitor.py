@@ -11,6 +11,7 @@ import math
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
 import ray
@@ -64,6 +65,7 @@ class RoundMonitor:
         restarted: the restarts that have been reported.
         reporters: the actors that have delivered their reports.
         came_to_rest: whether the round was ended because all processes were idle.
+        uncounted: the correct processes that were alive at the start, and whose actors have not reported.
     """
 
     def __init__(
@@ -93,6 +95,8 @@ class RoundMonitor:
         self.came_to_rest = False
         self._must_rest = must_come_to_rest(scenario.protocol)
         self._last_report_at = 0.0
+        self._began_ns = time.time_ns()
+        self.uncounted = set(range(scenario.n)) - participants.dead_processes - self._byzantine
 
     def run(self) -> list[InstanceReport]:
         """Run the round, and return the reports of the processes whose actors have survived.
@@ -185,12 +189,17 @@ class RoundMonitor:
 
     def _on_reports(self, host: RunningHost, reports: list[InstanceReport]) -> None:
         del self._hosts[host.party.id]
-        self._reports += reports
+        self._reports += map(partial(self._align_clock, time.time_ns()), reports)
+        self.uncounted.difference_update(host.party.members)
         self.reporters.append(host.party)
         self._last_report_at = time.monotonic()
         self.settled |= {each.process for each in reports if each.settled and not each.stopped} - self._byzantine
         self._participants.dead_processes.update(each.process for each in reports if each.stopped)
         self.restarted.update(fault for each in reports for fault in each.restarted)
+
+    def _align_clock(self, returned_ns: int, report: InstanceReport) -> InstanceReport:
+        assert report.spending is not None
+        return replace(report, spending=report.spending.within(self._began_ns, returned_ns))
 
     def _on_settled(self, host: RunningHost, _: None) -> None:
         host.awaited = set()

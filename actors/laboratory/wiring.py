@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from rayrdma.actors.laboratory.by_value import dump, dump_result, load, load_result
+from rayrdma.actors.laboratory.ledger import Spending
 from rayrdma.laboratory.checks.registry import demands_trace
 from rayrdma.laboratory.faults.plan import Restart
 from rayrdma.laboratory.inputs.scenario import Scenario
@@ -20,6 +21,9 @@ from rayrdma.model.trace import Decided
 MESSAGES, BEATS = "messages", "beats"
 FIRST_TURN, ACTORS_ANSWER = "its first turn", "its actor to answer"
 """What a process waits for if its actor, and not its protocol, holds it up."""
+OWN_CODE = "its own code to return"
+MAY_NEED_TIME = "a longer --timeout may help"
+"""The parts of a blocked run's reason which say that a process hangs, and that the run may only have been slow."""
 
 
 @dataclass(frozen=True)
@@ -181,6 +185,7 @@ class InstanceReport:
         restarted: the restart faults that hit the process during the instance.
         earlier: the decisions that the process made before those restarts.
         delivered: the number of messages that reached the process before it finished.
+        spending: its costs, or None if its actor did not report.
     """
 
     process: int
@@ -201,6 +206,7 @@ class InstanceReport:
     restarted: tuple[Restart, ...] = ()
     earlier: tuple[Decided, ...] = ()
     delivered: int = 0
+    spending: Spending | None = None
 
     @classmethod
     def silent(cls, process: int, place: str | None, absent: str = "") -> InstanceReport:
@@ -208,7 +214,7 @@ class InstanceReport:
 
         ``place`` is the source location at which its code is stuck, or None if its actor does not respond at all.
         """
-        what = ACTORS_ANSWER if place is None else f"its own code to return ({place})"
+        what = ACTORS_ANSWER if place is None else f"{OWN_CODE} ({place})"
         return cls(process, False, None, 0, 0.0, 0.0, False, what, None, absent=absent)
 
     def __reduce__(self) -> tuple[Any, ...]:

@@ -147,6 +147,7 @@ class LiveProcess(Process):
         restarted: the injected restart faults that have been applied to the process.
         earlier: the decisions that the process made before those restarts.
         instead: the Byzantine behaviour that runs instead of the protocol, or None if the process is correct.
+        accessed: the list to which the memories of each issued operation are added, or None if nobody counts them.
     """
 
     __slots__ = (
@@ -170,6 +171,7 @@ class LiveProcess(Process):
         "_postponed",
         "_seen_leader",
         "_timers",
+        "accessed",
         "decided_ns",
         "earlier",
         "epoch_ns",
@@ -232,6 +234,7 @@ class LiveProcess(Process):
         self.earlier: list[Decided] = []
         self.steps = 0
         self.instead: Behaviour | None = None
+        self.accessed: list[Collection[int]] | None = None
         self._timers: list[tuple[float, Sleep, int]] = []
         self._pollers: list[tuple[float, Change, int]] = []
         self._poll_requested = False  # whether every watching task must poll in the next step, even if it is not due
@@ -272,11 +275,13 @@ class LiveProcess(Process):
             return super().write_all(memories, region, register, value)
         write = fan.write  # binding the method first is faster in CPython
         outcomes = write(register, payload)
+        if outcomes < 0 and self.regions[region].short_bytes:  # the value is too long for the fan's fast path
+            return super().write_all(memories, region, register, value)
+        if self.accessed is not None:
+            self.accessed.append(tuple(memories))
         if outcomes == 0:
             self.current.depth += OPERATION_DELAYS  # add the delays that the task would have spent awaiting the writes
             return []
-        if outcomes < 0 and self.regions[region].short_bytes:  # the value is too long for the fan's fast path
-            return super().write_all(memories, region, register, value)
         places = sorted(memories)
         writes = self._take_outcomes(places, fan.answers(outcomes), region, register, value)
         return [writes[places.index(memory)] for memory in memories]
@@ -288,6 +293,8 @@ class LiveProcess(Process):
         self._changes += 1
         write = fan.write  # binding the method first is faster in CPython than `fan.write(...)`
         outcomes = write(register, ENCODE(value))
+        if self.accessed is not None:
+            self.accessed.append(self.memories)
         if outcomes == 0:
             acked = self._acked
             acked.depth = self.current.depth + OPERATION_DELAYS
@@ -327,6 +334,8 @@ class LiveProcess(Process):
                     operation.argument,
                 )
             )
+        if self.accessed is not None:
+            self.accessed.append((operation.memory,))
         if operation.kind not in READ_KINDS:
             self._changes += 1
         response = self._connections[operation.memory].post(operation)

@@ -43,6 +43,8 @@ class HostedProcess(LiveProcess):
         super().__init__(*args, inbox=mailbox, outbox=mailbox, trace=recorder is not None, **kwargs)
         self.input = value
         self.mailbox = mailbox
+        self.accessed = mailbox.ledger.accessed
+        self._turn_began_ns = self.epoch_ns
         if self.graph is not None:  # lists with an entry for every memory would take n² words in all
             self._outstanding = defaultdict(NoneType)  # type: ignore[assignment]
             self._queued = defaultdict(NoneType)  # type: ignore[assignment]
@@ -79,6 +81,11 @@ class HostedProcess(LiveProcess):
             self.decision = snapshot(self.decision)
             super()._on_decide()
             self.decided_ns = decided_ns
+            self._record_spending()
+            self.mailbox.ledger.mark_decision(decided_ns - self.epoch_ns)
+
+    def _record_spending(self) -> None:
+        self.mailbox.ledger.record(self._turn_began_ns - self.epoch_ns, self.signatures.made)
 
     @property
     def has_begun(self) -> bool:
@@ -87,6 +94,12 @@ class HostedProcess(LiveProcess):
 
     def take_turn(self) -> bool:
         """Start the protocol, or handle all events that have arrived. Return whether another turn is due at once."""
+        self._turn_began_ns = time.perf_counter_ns()
+        is_due = self._handle_events()
+        self._record_spending()
+        return is_due
+
+    def _handle_events(self) -> bool:
         self._last_prompt_operation = self._posted + MAX_OPERATIONS_PER_TURN
         envelopes = self.mailbox.envelopes
         arrived = len(envelopes)
@@ -108,7 +121,10 @@ class HostedProcess(LiveProcess):
 
     def poll_device(self) -> bool:
         """Take the responses that have arrived, and return whether there were any."""
-        return self._poll_memories()
+        self._turn_began_ns = time.perf_counter_ns()
+        has_responses = self._poll_memories()
+        self._record_spending()  # a response issues the next operation that was queued for its memory
+        return has_responses
 
     def _decode(self, payload: Any) -> Record:
         return payload  # type: ignore[no-any-return]  # the router has decoded it
@@ -139,15 +155,20 @@ class HostedProcess(LiveProcess):
         """Whether the process has decided or, in a protocol without such a decision, has no work left."""
         return self.settled if self._kind.clients or not self._kind.decides else self.decided
 
-    def report(self, id: int, shares_clock: bool, refused_by_devices: int) -> InstanceReport:
-        """Return the process's outcome so far. It takes the id, because a behaviour can change the attribute."""
+    def report(self, id: int, origin_ns: int, refused_by_devices: int) -> InstanceReport:
+        """Return the process's outcome so far.
+
+        Args:
+            id: its id. A behaviour can change the attribute.
+            origin_ns: the start of the round by the wall clock, or 0 if all hosts share ``epoch_ns``.
+        """
         return InstanceReport(
             process=id,
             decided=self.decided,
             value=self.decision,
             depth=self.decision_depth,
             seconds=self.elapsed() if self.decided else 0.0,
-            order=(self.decided_ns - self.epoch_ns) / 1e9 if shares_clock else self.decision_depth,
+            order=self.decision_depth if origin_ns else (self.decided_ns - self.epoch_ns) / 1e9,
             stopped=self.stopped,
             waiting_for="" if self.finished else self.waiting_for() if self.has_begun else FIRST_TURN,
             events=None if self.log is None else self._pack_events(id, self.log),
@@ -159,6 +180,7 @@ class HostedProcess(LiveProcess):
             restarted=tuple(self.restarted),
             earlier=tuple(self.earlier),
             delivered=self.mailbox.delivered,
+            spending=self.mailbox.ledger.spending(time.perf_counter_ns() - self.epoch_ns, origin_ns),
         )
 
     def _pack_events(self, id: int, log: list[Event]) -> bytes:

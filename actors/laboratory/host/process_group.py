@@ -25,6 +25,7 @@ from rayrdma.actors.laboratory.host.hosted_process import HostedProcess
 from rayrdma.actors.laboratory.host.partitions import LiveNetwork
 from rayrdma.actors.laboratory.host.router import Mailbox, Router
 from rayrdma.actors.laboratory.host.scheduler import POLL_INTERVAL_S, Scheduler
+from rayrdma.actors.laboratory.ledger import Ledger
 from rayrdma.actors.laboratory.tracing.event_log import Recorder
 from rayrdma.actors.laboratory.wiring import BEATS, MESSAGES, ActorTrace, HostStatus, InstanceReport, Peer, Wiring
 from rayrdma.actors.process.live_process import MIN_POLL_INTERVAL_S, kill_this_process
@@ -89,6 +90,7 @@ class ProcessGroup:
         self._instance = self._ended_instance = self._settled_instance = 0
         self._settling = threading.Condition()
         self._known_alive = scenario.n
+        self._origin_ns = 0  # the round's start by the wall clock, if the hosts are on several nodes
         self._seen_turn: int | None = None
 
     # Set-up
@@ -170,6 +172,7 @@ class ProcessGroup:
         self._network.begin()
         if self._wiring.tcp:
             epoch_ns = time.perf_counter_ns()  # the coordinator's clock is meaningless on another node
+            self._origin_ns = time.time_ns()
         self._channel.start(instance, gone)
         self.connections.start(instance)
         for fan in self._fans.values():
@@ -189,6 +192,7 @@ class ProcessGroup:
 
     def _create_process(self, id: int, instance: int, epoch_ns: int, router: Router) -> HostedProcess:
         scenario = self._scenario
+        ledger = Ledger(id, scenario.graph, may_decide=id not in self._behaviours)
         process = HostedProcess(
             id,
             scenario.n,
@@ -196,7 +200,7 @@ class ProcessGroup:
             self.connections.of[id],
             f"{scenario.seed}/{instance}",
             value=scenario.inputs[id],
-            mailbox=Mailbox(router, id),
+            mailbox=Mailbox(router, id, ledger),
             instance=instance,
             epoch_ns=epoch_ns,
             protocol=scenario.protocol,
@@ -217,7 +221,7 @@ class ProcessGroup:
         """Return the report of a process on the current or most recent round."""
         assert self._scheduler is not None
         refused = self.connections.refused(id) - self._refused_before[id]
-        report = self._scheduler.processes[id].report(id, not self._wiring.tcp, refused)
+        report = self._scheduler.processes[id].report(id, self._origin_ns, refused)
         return replace(report, waiting_for="the end of its pause") if id in self._faults.paused else report
 
     def traced(self) -> ActorTrace:

@@ -13,6 +13,8 @@ from rayrdma.actors.laboratory.host.agenda import Agenda
 from rayrdma.actors.laboratory.host.backlog import CHECK_INTERVAL_BYTES, QUEUE_ENTRY_BYTES, check_backlog
 from rayrdma.actors.laboratory.host.channel import HostChannel, Parcel
 from rayrdma.actors.laboratory.host.partitions import LiveNetwork
+from rayrdma.actors.laboratory.ledger import Ledger
+from rayrdma.laboratory.costs import message_size
 from rayrdma.model.errors import ProtocolError, UsageError
 from rayrdma.model.protocol import Protocol, explain_malformed, read_message
 from rayrdma.model.regions import ENCODE, Record
@@ -29,11 +31,12 @@ MAX_DELIVERIES_PER_COLLECT = 100_000
 class Mailbox:
     """The inbox and the outbox of one process. It holds the sender's id, so a behaviour cannot choose another one."""
 
-    __slots__ = ("_process", "_router", "delivered", "envelopes")
+    __slots__ = ("_process", "_router", "delivered", "envelopes", "ledger")
 
-    def __init__(self, router: Router, process: int) -> None:
+    def __init__(self, router: Router, process: int, ledger: Ledger) -> None:
         self._router = router
         self._process = process
+        self.ledger = ledger
         self.delivered = 0
         self.envelopes: deque[Envelope] = deque()
 
@@ -46,8 +49,11 @@ class Mailbox:
 
     def send(self, to: int, instance: int, depth: int, message: Any) -> None:
         """Send a message without blocking."""
+        self.ledger.messages += 1
         if to != self._process:
-            return self._router.send(self._process, to, depth, message)
+            self.ledger.message_bytes += self._router.send(self._process, to, depth, message)
+            return
+        self.ledger.message_bytes += message_size(message)
         # The process is taking its turn, so it need not be woken.
         self.envelopes.append(Envelope(0, to, depth, message))
         self.delivered += 1
@@ -94,8 +100,8 @@ class Router:
         self._unchecked_bytes = 0
         self._is_receiving = False  # whether the latest `collect` has found a frame
 
-    def send(self, sender: int, to: int, depth: int, message: Any) -> None:
-        """Queue a message, which leaves at the next `flush` or sooner.
+    def send(self, sender: int, to: int, depth: int, message: Any) -> int:
+        """Queue a message, which leaves at the next `flush` or sooner, and return its size in bytes.
 
         Raises:
             ProtocolError: there is no such receiver.
@@ -111,6 +117,7 @@ class Router:
             self._dispatch()
             self._open = sent
         self._receivers.append(int(to))
+        return len(sent[2])
 
     def flush(self) -> None:
         """Pass all queued messages on, as far as the links take them."""

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from functools import wraps
 from typing import Any, TypeVar
 
+from rayrdma.laboratory.costs import RoundCosts
 from rayrdma.model.graph import Graph
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Region, Value
@@ -75,6 +76,8 @@ class Observation:
     ended: bool = True
     live: bool = False
     unknown: Mapping[str, str] = field(default_factory=dict)
+    # A function, because only a result needs the costs, and only those of its last round.
+    _count_costs: Callable[[], RoundCosts] | None = field(default=None, repr=False, compare=False)
 
 
 def cached_per_observation(work: Callable[[Observation], T]) -> Callable[[Observation], T]:

@@ -13,8 +13,9 @@ from types import TracebackType
 
 from rayrdma.installed import versions
 from rayrdma.laboratory.checks.locate import locate_violation
-from rayrdma.laboratory.checks.observation import Observation
+from rayrdma.laboratory.checks.observation import Observation, cached_per_observation
 from rayrdma.laboratory.checks.registry import NOT_REACHED, Checked, name_of, run_checks
+from rayrdma.laboratory.costs import Costs
 from rayrdma.laboratory.faults.plan import Fault, Restart
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.laboratory.simulator.engine import Choices
@@ -115,6 +116,7 @@ class Recording:
         rounds = [round for round, _, _ in self._recorded_rounds]
         decided = next((round for round in reversed(rounds) if round.decided), Round(None, None, None, 0))
         decisions = sorted(last.decisions, key=lambda decided: decided.process) if last is not None else []
+        costs, first_decision_costs = (None, None) if last is None else _costs_of(last)
         return Result(
             protocol=scenario.protocol.name,
             engine=self.engine,
@@ -160,6 +162,8 @@ class Recording:
             folder=str(self._folder.path) if self._folder is not None else None,
             diagram=str(self._folder.path / DIAGRAM) if self._folder and last and scenario.trace else None,
             refused_by_devices=dict(sum((Counter(round.refused_by_devices) for round in rounds), Counter())),
+            costs=costs,
+            first_decision_costs=first_decision_costs,
         )
 
     def _is_critical_node(self, parties: Sequence[str]) -> bool:
@@ -230,6 +234,11 @@ class Recording:
         lines = encode_trace(list(observation.log if observation.trace is None else observation.trace))
         self._folder.append(TRACE, lines)
         return len(lines)
+
+
+@cached_per_observation
+def _costs_of(observation: Observation) -> tuple[Costs | None, Costs | None]:
+    return (None, None) if observation._count_costs is None else observation._count_costs()
 
 
 def _guarantee_note(scenario: Scenario) -> str:

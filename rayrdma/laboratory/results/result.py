@@ -15,6 +15,7 @@ from rayrdma.installed import versions  # noqa: F401  (releases offered it here)
 from rayrdma.laboratory.checks.observation import Observation
 from rayrdma.laboratory.checks.outcome import blocked, must_terminate
 from rayrdma.laboratory.checks.registry import Checked
+from rayrdma.laboratory.costs import Costs
 from rayrdma.laboratory.faults.listing import MAX_FULL_LIST, list_briefly, list_parties
 from rayrdma.model.tasks import Shortfall
 
@@ -95,6 +96,8 @@ class Result(msgspec.Struct, frozen=True):
         promises: a note if the injected faults are outside the protocol's guarantees; otherwise empty.
         checks: the names of the checks that were run.
         check_results: every check of the protocol, also those that were not run, as of the last round.
+        costs: the `Costs` of the last round, until its end. None if no round has ended.
+        first_decision_costs: those until the first decision of that round. None if no process decided in it.
         folder: the path of the run folder, or None if nothing was written.
         diagram: the path of the space-time diagram of the last round, or None if none was written.
     """
@@ -133,6 +136,8 @@ class Result(msgspec.Struct, frozen=True):
     needed: list[str] = []
     addresses: dict[str, str] = {}
     check_results: list[CheckResult] = []
+    costs: Costs | None = None
+    first_decision_costs: Costs | None = None
 
     @property
     def exit_code(self) -> int:

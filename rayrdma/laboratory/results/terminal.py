@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from rich.console import Console
 
 from rayrdma.laboratory.checks.registry import HELD, NOT_RUN
+from rayrdma.laboratory.costs import Costs
 from rayrdma.laboratory.faults.listing import MAX_FULL_LIST, list_briefly, list_faults, list_parties
 from rayrdma.terminal import REDIRECTED_WIDTH_COLUMNS, console, grid, print_indented, show_facts
 
@@ -55,6 +56,8 @@ def _result_rows(result: Result) -> Iterator[tuple[str, str]]:
     if taken := [round.rounds_taken for round in result.round_log if round.rounds_taken]:
         mean, p99_rounds = sum(taken) / len(taken), percentile(taken, 99)
         yield "randomised", f"{mean:.3g} rounds to decide on average, p99 {p99_rounds:g}, at most {max(taken)}"
+    if result.costs is not None:
+        yield "costs", _describe_costs(result.costs, result.first_decision_costs)
     yield "parties", f"{format_party_counts(result.processes, result.clients, result.memories)}, engine {result.engine}"
     if result.machines:
         yield "nodes", _describe_nodes(result)
@@ -84,6 +87,17 @@ def _result_rows(result: Result) -> Iterator[tuple[str, str]]:
         yield "folder", full_path(result.folder)
     if result.diagram is not None:
         yield "diagram", full_path(result.diagram)
+
+
+def _describe_costs(costs: Costs, until_decision: Costs | None) -> str:
+    """Describe the messages and memory operations. ``--json`` has the other counts."""
+
+    def describe(spent: Costs) -> str:
+        return f"{format_count(spent.messages, 'message')} and {format_count(spent.memory_operations, 'operation')}"
+
+    early = "" if until_decision is None else f"; {describe(until_decision)} until the first decision"
+    missing = format_count(costs.uncounted, "process whose actor was lost", "processes whose actors were lost")
+    return f"{describe(costs)}{early}{f'; without {missing}' if costs.uncounted else ''}"
 
 
 def _check_rows(result: Result) -> Iterator[tuple[str, str]]:

@@ -88,6 +88,7 @@ class Kernel(Engine):
         self.start_time = self.now
         self.events = 0
         self.decisions: list[Decided] = []
+        self.signatures_at_decision: dict[int, tuple[int, int]] = {}  # `signatures()` at the first decision
         self.protocol = protocol
         self.inputs = inputs
         self.instance = instance
@@ -301,6 +302,8 @@ class Kernel(Engine):
         earlier = [one for one in self.decisions if one.process == process.id] if process.restarts else ()
         if any((one.value, one.slot) == (decided.value, decided.slot) for one in earlier):
             return  # the process made the same decision before it restarted
+        if not self.decisions:
+            self.signatures_at_decision = self.signatures()
         self.decisions.append(decided)
         if self.trace is not None:
             self.trace.append(decided)

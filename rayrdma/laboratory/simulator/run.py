@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import math
+from functools import partial
 
 from rayrdma.laboratory.checks.observation import Observation
+from rayrdma.laboratory.costs import count_trace
 from rayrdma.laboratory.faults.plan import After, Crash, Partition, Pause, Restart
 from rayrdma.model.trace import Crashed, Event, LeaderChanged, Paused, Restarted, Resumed
 
@@ -20,6 +22,12 @@ def observe(kernel: Kernel) -> Observation:
     at_rest = kernel.quiescent and 2 * len(kernel.world.dead_memories) < len(kernel.memories)
     up = [process.id for process in kernel.processes if not (process.crashed or process.byzantine)]
     blocked = {process.id: process.current.waiting_for() for process in kernel.undecided()}
+    trace = None if kernel.trace is None else tuple(kernel.trace)
+    byzantine = frozenset(process.id for process in kernel.processes if process.byzantine)
+    signatures = kernel.signatures()
+    count_costs = None
+    if trace is not None:
+        count_costs = partial(count_trace, trace, kernel.graph, byzantine, signatures, kernel.signatures_at_decision)
     return Observation(
         protocol=kernel.protocol,
         n=len(kernel.processes),
@@ -29,15 +37,16 @@ def observe(kernel: Kernel) -> Observation:
         inputs=kernel.inputs,
         decisions=tuple(kernel.decisions),  # a tuple, so that a check cannot modify it
         undecided=blocked if kernel.quiescent else {},
-        trace=None if kernel.trace is None else tuple(kernel.trace),
-        byzantine=frozenset(process.id for process in kernel.processes if process.byzantine),
+        trace=trace,
+        byzantine=byzantine,
         survivors=frozenset(up if at_rest else ()),
-        signatures=kernel.signatures(),
+        signatures=signatures,
         rounds_taken=kernel.rounds_taken(),
         crashed=frozenset(process.id for process in kernel.processes if process.crashed or process.restarts),
         crashed_memories=frozenset(kernel.world.dead_memories),
         ended=kernel.quiescent,
         unknown=NO_TRACE if kernel.trace is None else {},
+        _count_costs=count_costs,
     )
 
 

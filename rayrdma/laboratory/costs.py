@@ -1,0 +1,124 @@
+"""What a round costs: messages, bytes, memory operations, signatures and connections, as both engines count them."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Container, Iterable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import msgspec
+
+from rayrdma.model.graph import Graph
+from rayrdma.model.regions import ENCODE
+from rayrdma.model.trace import Decided, Event, Issued, Sent
+
+
+class Costs(msgspec.Struct, frozen=True):
+    """What the processes spent in one round. Processes that crashed count, and Byzantine ones do not.
+
+    Each ``max_`` attribute is the count of the busiest process, which may be another process for each attribute.
+
+    Attributes:
+        messages: the messages sent. A broadcast to n processes is n messages, including one to the sender.
+        message_bytes: their sizes in MessagePack, without a transport's headers.
+        memory_operations: the operations issued. One on a range or a whole region counts once.
+        signatures: the signatures made. `Result.signatures` also has those that were verified.
+        connections: the pairs of a process and a memory that it accessed. As in the talk, a message needs no
+            connection, and neither does a process's own memory in a graph.
+        uncounted: on Ray, the number of processes whose counts are missing, because their actor was killed or did not
+            answer during the round.
+    """
+
+    messages: int
+    message_bytes: int
+    memory_operations: int
+    signatures: int
+    connections: int
+    max_messages: int
+    max_message_bytes: int
+    max_memory_operations: int
+    max_signatures: int
+    max_connections: int
+    uncounted: int = 0
+
+
+class Counts(NamedTuple):
+    """What one process has spent. `Costs` has the definitions."""
+
+    messages: int = 0
+    message_bytes: int = 0
+    memory_operations: int = 0
+    signatures: int = 0
+    connections: int = 0
+
+
+class RoundCosts(NamedTuple):
+    """The costs of a round until its end, and until its first decision if there was one."""
+
+    until_end: Costs
+    until_decision: Costs | None
+
+
+def sum_costs(counts: Iterable[Counts], uncounted: int = 0) -> Costs:
+    """Combine the counts of the processes."""
+    columns = [*zip(Counts(), *counts, strict=True)]
+    return Costs(*map(sum, columns), *map(max, columns), uncounted=uncounted)  # type: ignore[misc]
+
+
+def message_size(message: Any) -> int:
+    """Return the size of a message in bytes."""
+    try:
+        return len(ENCODE(message))
+    except (TypeError, OverflowError, ValueError, RecursionError):
+        # A simulated message may hold what no link carries, such as an integer of more than 64 bits.
+        return len(repr(message))
+
+
+def count_connections(process: int, accessed: Collection[int], graph: Graph | None) -> int:
+    """Return how many of the memories that a process has accessed need a connection."""
+    return len(accessed) - (graph is not None and process in accessed)
+
+
+def count_trace(
+    trace: Sequence[Event],
+    graph: Graph | None,
+    byzantine: Container[int],
+    signatures: Mapping[int, tuple[int, int]],
+    signatures_at_decision: Mapping[int, tuple[int, int]],
+) -> RoundCosts:
+    """Count the costs of a simulated round. A trace has no signatures, so those made and verified are passed in."""
+    spent: dict[int, _Spent] = defaultdict(_Spent)
+
+    def costs(signed: Mapping[int, tuple[int, int]]) -> Costs:
+        processes = (process for process in {*spent, *signed} if process not in byzantine)
+        return sum_costs(spent[each].counts(each, graph, signed.get(each, (0, 0))[0]) for each in processes)
+
+    until_decision = None
+    message, size = None, 0
+    for event in trace:
+        if type(event) is Sent:
+            if event.message is not message:  # a broadcast is encoded once
+                message, size = event.message, message_size(event.message)
+            sender = spent[event.process]
+            sender.messages += 1
+            sender.message_bytes += size
+        elif type(event) is Issued:
+            spent[event.process].memories.append(event.memory)
+        elif until_decision is None and type(event) is Decided:
+            until_decision = costs(signatures_at_decision)
+    return RoundCosts(costs(signatures), until_decision)
+
+
+class _Spent:
+    """One process's part of a trace. ``memories`` has an entry for each operation."""
+
+    __slots__ = ("memories", "message_bytes", "messages")
+
+    def __init__(self) -> None:
+        self.messages = 0
+        self.message_bytes = 0
+        self.memories: list[int] = []
+
+    def counts(self, process: int, graph: Graph | None, signatures: int) -> Counts:
+        connections = count_connections(process, {*self.memories}, graph)
+        return Counts(self.messages, self.message_bytes, len(self.memories), signatures, connections)
