@@ -1,4 +1,4 @@
-"""Call a native library in a worker process, so that its crash is an exception and Ctrl-C can interrupt it.
+"""Call a function in a worker process, so that its crash is an exception, and a timeout or Ctrl-C can interrupt it.
 
 A worker is a new interpreter that runs this module. A fork is unsafe among Ray's threads, and `multiprocessing` would
 import the user's script again. A worker takes about half a second to load scipy, so calls in quick succession share it.
@@ -19,7 +19,7 @@ from contextlib import suppress
 from multiprocessing.connection import Connection, Pipe
 from typing import Any, TypeVar, cast
 
-from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.process_state import per_process
 
 T = TypeVar("T")
@@ -34,17 +34,25 @@ class WorkerCrashed(EnvironmentProblem):
     """A worker process could not be started, or ended without a result."""
 
 
+class TimedOut(RayrdmaError):
+    """A call has reached its timeout, and its worker was killed."""
+
+
 class Cancelled(Exception):
     """The result of a call is no longer needed."""
 
 
-def call_isolated(function: Callable[[], T], cancelled: threading.Event | None = None) -> T:
+def call_isolated(
+    function: Callable[[], T], cancelled: threading.Event | None = None, timeout: float | None = None
+) -> T:
     """Return ``function()``, computed in a worker process, or raise its exception. Its warnings are discarded.
 
     Args:
         function: a function that can be pickled, such as a `functools.partial` of a module's function.
         cancelled: an event with which another thread ends the call. The main thread needs none for Ctrl-C.
+        timeout: the seconds that the call may take, after the worker has started and imported the function.
     Raises:
+        TimedOut: the call took longer.
         WorkerCrashed: the worker ended without a result. The message says how.
         Cancelled: ``cancelled`` was set.
     """
@@ -53,7 +61,7 @@ def call_isolated(function: Callable[[], T], cancelled: threading.Event | None =
     except OSError as error:
         raise WorkerCrashed(f"its process could not start: {error.strerror}") from error
     try:
-        result, failure = worker.call(function, cancelled or threading.Event())
+        result, failure = worker.call(function, cancelled or threading.Event(), timeout)
     except BaseException:
         worker.kill()
         raise
@@ -69,6 +77,7 @@ def serve(descriptor: int) -> None:
     with Connection(descriptor) as connection, suppress(EOFError):
         while True:
             function = connection.recv()
+            connection.send(None)  # the timeout starts now
             try:
                 connection.send((function(), None))
             except Exception as error:
@@ -95,18 +104,29 @@ class _Worker:
             fcntl.fcntl(watched, fcntl.F_SETSIG, signal.SIGKILL)
             fcntl.fcntl(watched, fcntl.F_SETFL, os.O_ASYNC)
 
-    def call(self, function: Callable[[], Any], cancelled: threading.Event) -> tuple[Any, Exception | None]:
+    def call(
+        self, function: Callable[[], Any], cancelled: threading.Event, timeout: float | None
+    ) -> tuple[Any, Exception | None]:
         """Return the function's result and None, or None and its exception."""
         try:
             self._connection.send(function)
-            while not self._connection.poll(CANCEL_POLL_INTERVAL_S):
-                if cancelled.is_set():
-                    raise Cancelled
-            return cast(tuple[Any, Exception | None], self._connection.recv())
+            self._receive(cancelled, None)
+            return cast(tuple[Any, Exception | None], self._receive(cancelled, timeout))
         except (EOFError, OSError):
             code = self.process.wait()
             how = signal.strsignal(-code) if code < 0 else f"exit code {code}"
             raise WorkerCrashed(f"its process ended: {how}") from None
+
+    def _receive(self, cancelled: threading.Event, timeout: float | None) -> Any:
+        # Polls are counted, so that the time for which this process is suspended does not count.
+        waited_s = 0.0
+        while not self._connection.poll(CANCEL_POLL_INTERVAL_S):
+            waited_s += CANCEL_POLL_INTERVAL_S
+            if cancelled.is_set():
+                raise Cancelled
+            if timeout is not None and waited_s >= timeout:
+                raise TimedOut(f"the call was still running after {timeout:g} s")
+        return self._connection.recv()
 
     def kill(self) -> None:
         self.process.kill()

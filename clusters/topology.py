@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import inspect
 import operator
+import os
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -255,6 +256,14 @@ def make_topology(
         given["seed"] = seed
     n, edges = TOPOLOGIES[name](**given)
     return Topology.from_edges(n, edges, _describe(name, given))
+
+
+def is_graph_path(name: str) -> bool:
+    """Return whether a topology argument is a file path. A built-in name wins over a file of the same name.
+
+    A name with a suffix or a slash counts as a path even if the file is missing, so that the error reports the file.
+    """
+    return name != "file" and name not in TOPOLOGIES and bool(Path(name).suffix or os.sep in name)
 
 
 def _as_integers(parameter: str, value: Any) -> Any:

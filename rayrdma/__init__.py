@@ -64,6 +64,7 @@ if TYPE_CHECKING:
     from rayrdma.laboratory.results.result import CheckResult, Result, Round
     from rayrdma.laboratory.studies.exploration.api import explore
     from rayrdma.laboratory.studies.exploration.exploration import Exploration
+    from rayrdma.laboratory.studies.sweep.api import Sweep, SweepResult
     from rayrdma.model.errors import EnvironmentProblem, ProtocolError, RayrdmaError, UsageError
     from rayrdma.model.outcomes import ACK, NAK
     from rayrdma.model.permissions import Permission, everyone, exclusive_write_to_caller, exclusive_writer, static
@@ -101,6 +102,7 @@ _MODULES = {
     "laboratory.checks.sometimes": "sometimes",
     "laboratory.studies.exploration.api": "explore",
     "laboratory.studies.exploration.exploration": "Exploration",
+    "laboratory.studies.sweep.api": "Sweep SweepResult",
     "clusters.fault_tolerance": "FaultTolerance fault_tolerance",
     "clusters.topology": "Topology make_topology",
     "laboratory.costs": "Costs",
@@ -223,6 +225,8 @@ __all__ = [
     "reliable_broadcast",
     "sometimes",
     "Costs",
+    "Sweep",
+    "SweepResult",
 ]
 
 

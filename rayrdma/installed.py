@@ -2,12 +2,18 @@
 
 import importlib.metadata
 import platform
+from functools import cache
 
 from rayrdma.version import VERSION
 
 
 def versions() -> dict[str, str]:
     """Return the versions of Python and of every package that could affect a measurement."""
+    return dict(_look_up_versions())
+
+
+@cache  # the lookup takes longer than a small simulated run
+def _look_up_versions() -> dict[str, str]:
     packages = ("ray", "numpy", "msgspec", "pyzmq", "pynacl", "cloudpickle")
     # Numba is no longer used, but earlier releases reported this key.
     found = {"python": platform.python_version(), "rayrdma": VERSION, "numba": "not used"}

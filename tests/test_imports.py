@@ -44,6 +44,7 @@ LAYERS: tuple[tuple[str, ...], ...] = (
     tuple(
         f"laboratory/studies/{name}" for name in ("scale", "exploration", "impossibility", "mutation_score", "topology")
     ),
+    ("laboratory/studies/sweep",),
     ("laboratory/studies/tradeoff",),
     ("laboratory/studies/claims", "laboratory/bench"),
     ("cli", "pytest_plugin", "mypy_plugin", "typed"),

@@ -1,10 +1,11 @@
-"""Run the schedule explorer on a Ray cluster. Each task runs a batch of schedules on any node with a free CPU."""
+"""Run the explorer's batches or a sweep's points on a Ray cluster, as tasks on any node with a free CPU."""
 
 from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
+from functools import partial
 from typing import Any
 
 import ray
@@ -12,12 +13,13 @@ from ray.exceptions import RayError, RayTaskError
 
 from rayrdma.actors.laboratory.by_value import dump, dump_result, load, load_result
 from rayrdma.actors.ray_support.cluster import ray_lost_error, ray_session
+from rayrdma.clusters.isolation import call_isolated
 from rayrdma.model.errors import RayrdmaError
 from rayrdma.model.protocol import Protocol
 
 
 class RayWorkers:
-    """A worker pool backed by Ray tasks, with the interface of the pools in ``simulator.explore.workers``.
+    """A worker pool backed by Ray tasks, with the interfaces of the explorer's `Workers` and of a sweep's `Pool`.
 
     Attributes:
         count: the number of tasks to keep in flight.
@@ -29,13 +31,20 @@ class RayWorkers:
 
     def begin(self, call: Callable[..., Any], protocol: type[Protocol], *arguments: Any) -> Future[Any]:
         """Submit ``call(protocol, *arguments)`` as a Ray task. A user-defined protocol class is pickled by value."""
-        reference = _task.remote(call, dump(protocol, [protocol]), arguments)
+        return self._start(partial(_call_with_protocol, call, dump(protocol, [protocol]), arguments))
+
+    def submit(self, call: Callable[[], Any], timeout: float | None) -> Future[Any]:
+        """Submit a task that runs ``call()`` in a child process, which it kills after ``timeout`` seconds."""
+        return self._start(partial(call_isolated, call, timeout=timeout))
+
+    def _start(self, call: Callable[[], Any]) -> Future[Any]:
+        reference = _task.remote(call)
         future: Future[Any] = reference.future()
         self._in_flight[future] = reference
         return future
 
     def result(self, begun: Future[Any]) -> Any:
-        """Return the result of a task that `begin` submitted.
+        """Return the result of a task that `begin` or `submit` has started.
 
         References to the protocol class in the result resolve to the class that was passed to `begin`, not to a copy.
 
@@ -49,9 +58,9 @@ class RayWorkers:
         except RayTaskError as error:
             if isinstance(error.cause, RayrdmaError):  # an error meant for the user: show it without Ray's traceback
                 raise error.cause from None
-            raise  # a bug in the explorer itself: keep the traceback
+            raise  # a bug in rayrdma itself: keep the traceback
         except RayError as error:
-            raise ray_lost_error("a part of the search", error) from error
+            raise ray_lost_error("a task", error) from error
         return load_result(data)
 
     def close(self) -> None:
@@ -79,9 +88,13 @@ def workers_on_ray(count: int | None, address: str | None) -> Iterator[RayWorker
             workers.close()
 
 
-def _run(call: Callable[..., Any], sent: bytes, arguments: tuple[Any, ...]) -> bytes:
-    """Load the pickled protocol ``sent``, run ``call`` on it, and return the pickled result. Runs in a Ray worker."""
-    return dump_result(call(load(sent), *arguments))
+def _call_with_protocol(call: Callable[..., Any], sent: bytes, arguments: tuple[Any, ...]) -> Any:
+    return call(load(sent), *arguments)
+
+
+def _run(call: Callable[[], Any]) -> bytes:
+    """Return the pickled result of a call. Runs in a Ray worker."""
+    return dump_result(call())
 
 
 _task = ray.remote(num_cpus=1)(_run)

@@ -32,6 +32,7 @@ from .runs import play, replay, run, table
 from .searches import explore, impossibility, linearizable, mutants
 from .storage import accept_replay, backup, drop_coroutines, ls, restore
 from .streams import wrap_standard_streams
+from .sweeps import sweep
 from .web import ui
 
 ACTOR_COMMANDS = (
@@ -39,7 +40,7 @@ ACTOR_COMMANDS = (
     *(ls, backup, restore, accept_replay, drop_coroutines, doctor),
 )
 LABORATORY_COMMANDS = (
-    *(run, replay, play, explore, mutants, impossibility, linearizable),
+    *(run, sweep, replay, play, explore, mutants, impossibility, linearizable),
     *(table, topology, scale, tradeoff, bench),
 )
 COMMANDS = *ACTOR_COMMANDS, *LABORATORY_COMMANDS

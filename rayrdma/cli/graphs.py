@@ -27,6 +27,7 @@ from .options import (
     Columns,
     Degree,
     GraphFile,
+    GraphSeed,
     Offsets,
     Out,
     Seed,
@@ -90,6 +91,7 @@ def scale(
     sizes: Sizes = None,
     file: GraphFile = None,
     columns: Columns = None,
+    graph_seed: GraphSeed = None,
     as_json: AsJson = False,
     out: Out = Path("runs"),
 ) -> int:
@@ -117,7 +119,8 @@ def scale(
         report(f"{what}, {stage.decided:,} of {stage.live:,} decided", stage.decided, stage.live)
 
     with progress_reporter(lines=not as_json) as report:
-        graph = read_topology(topology, processes, degree, offsets, sizes, file, columns, seed)
+        graph_seed = seed if graph_seed is None else graph_seed
+        graph = read_topology(topology, processes, degree, offsets, sizes, file, columns, graph_seed)
         config = ScaleConfig(
             graph,
             crash,

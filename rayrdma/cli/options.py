@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 import csv
-import os
 from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
 from rayrdma.cli.output import warnings_as_lines
-from rayrdma.clusters.topology import TOPOLOGIES, Topology, make_topology
+from rayrdma.clusters.topology import Topology, is_graph_path, make_topology
 from rayrdma.model.errors import UsageError
 
 AsJson = Annotated[bool, typer.Option("--json", help="Print one JSON object instead of the summary.")]
 Address = Annotated[str | None, typer.Option(help="Address of a running Ray cluster, for --engine ray.")]
 Out = Annotated[Path, typer.Option(help="Directory in which to create the run folder.")]
 Seed = Annotated[int, typer.Option(help="Seed for all random choices.")]
+GraphSeed = Annotated[int | None, typer.Option(help="Seed of a random graph.", show_default="that of --seed")]
 MaxEvents = Annotated[
     int | None, typer.Option(help="Number of events at which a run is cut short.", show_default="grows with the size")
 ]
@@ -51,7 +51,7 @@ def read_topology(
     Raises:
         UsageError: the options do not describe a graph.
     """
-    if _is_graph_path(name):
+    if is_graph_path(name):
         if file is not None:
             raise UsageError(f"both {name} and --file {file} name a graph file; pass only one of them")
         name, file = "file", Path(name)
@@ -63,7 +63,7 @@ def read_topology(
             offsets=None if offsets is None else parse_integers("--offsets", offsets),
             sizes=None if sizes is None else parse_integers("--sizes", sizes),
             file=file,
-            columns=None if columns is None else _parse_column_names(columns),
+            columns=None if columns is None else parse_column_names(columns),
             seed=seed,
         )
 
@@ -78,15 +78,7 @@ def optional_topology(name: str | None, processes: int | None, seed: int, **desc
     return None
 
 
-def _is_graph_path(name: str) -> bool:
-    """Return whether a topology argument is a file path. A built-in name wins over a file of the same name.
-
-    A name with a suffix or a slash counts as a path even if the file is missing, so that the error reports the file.
-    """
-    return name != "file" and name not in TOPOLOGIES and bool(Path(name).suffix or os.sep in name)
-
-
-def _parse_column_names(text: str) -> list[str]:
+def parse_column_names(text: str) -> list[str]:
     """Split a comma-separated list of column names. A name that contains a comma must be quoted, as in CSV."""
     return [cell.strip() for cell in next(csv.reader([" ".join(text.split())], skipinitialspace=True))]
 

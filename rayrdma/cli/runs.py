@@ -39,6 +39,7 @@ from .options import (
     Columns,
     Degree,
     GraphFile,
+    GraphSeed,
     MaxEvents,
     Offsets,
     Out,
@@ -122,13 +123,15 @@ def run(
     sizes: Sizes = None,
     file: GraphFile = None,
     columns: Columns = None,
+    graph_seed: GraphSeed = None,
     as_json: AsJson = False,
     out: Out = Path("runs"),
 ) -> int:
     """Run a protocol and verify the run with the protocol's checks."""
     check_size(processes or 0, memories or 0)  # before a graph of that size is built
+    graph_seed = seed if graph_seed is None else graph_seed
     graph = optional_topology(
-        topology, processes, seed, degree=degree, offsets=offsets, sizes=sizes, file=file, columns=columns
+        topology, processes, graph_seed, degree=degree, offsets=offsets, sizes=sizes, file=file, columns=columns
     )
     names = graph.names if graph is not None else ()
     planned = Experiment(

@@ -17,6 +17,7 @@ from functools import partial
 from io import StringIO
 from pathlib import Path
 from typing import TYPE_CHECKING
+from weakref import WeakKeyDictionary
 
 from rayrdma.clusters.needs import Needs
 from rayrdma.clusters.placement import Placement
@@ -46,6 +47,8 @@ Activity = Callable[[str, int, int], object]
 """A callback for what a run on Ray is doing, how many parts of that are done, and how many there are."""
 MAX_COMPLETE_PROCESSES = 5000
 """The limit for the default graph, in which all processes are neighbours."""
+_RESILIENCE: WeakKeyDictionary[Topology, int] = WeakKeyDictionary()
+"""The partition bound of each graph that has been used. The solver takes seconds, and a sweep runs a graph often."""
 
 
 @dataclass(frozen=True)
@@ -345,7 +348,9 @@ def _graph(protocol: type[Protocol], topology: Topology) -> Graph:
         return topology.graph()
     from rayrdma.clusters.tolerance import partition_bound  # imported late: loads the solver
 
-    return topology.graph(partition_bound(topology).value)
+    if topology not in _RESILIENCE:
+        _RESILIENCE[topology] = partition_bound(topology).value
+    return topology.graph(_RESILIENCE[topology])
 
 
 def replay(file: Path | str, storage: Path | str | None = None) -> Result:

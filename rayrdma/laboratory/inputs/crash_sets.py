@@ -53,12 +53,12 @@ def worst_survivors(topology: Topology, fraction: float | None, seed: int) -> Pr
     return attack(topology, count, seed=seed)
 
 
-def certified_survivors(topology: Topology) -> int:
+def certified_survivors(topology: Topology, max_solved: int = MAX_SOLVER_PROCESSES) -> int:
     """Return a number k such that any k survivors, with their neighbours, are a majority.
 
-    The result is the smallest such k that can be proved within a few seconds.
+    Up to ``max_solved`` processes, the solver looks for the smallest such k. Otherwise eigenvalues give one.
     """
-    if topology.n <= MAX_SOLVER_PROCESSES:
+    if topology.n <= max_solved:
         return topology.n - hbo_tolerance(topology).value
     return min(topology.n // 2, spectrum(topology).largest_blocking) + 1
 

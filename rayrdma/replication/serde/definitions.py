@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dis
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
 from types import CodeType, FunctionType, ModuleType
@@ -63,14 +64,14 @@ def is_by_value(part: type | FunctionType | ModuleType) -> bool:
     return not is_importable(part) and (not isinstance(part, type) or bool(part.__flags__ & HEAP_TYPE_FLAG))
 
 
-def decompose_definition(part: Any) -> tuple[str, Any]:
+def decompose_definition(part: Any, is_opened: Callable[[Any], bool] = is_by_value) -> tuple[str, Any]:
     """Return a label and the components of a value, for `digest` to traverse.
 
-    Unlike `decompose_part`, this also descends into the classes, functions and modules that are pickled by value.
+    Unlike `decompose_part`, this also descends into the classes, functions and modules for which ``is_opened`` holds.
     """
     if isinstance(part, ModuleType):
-        return "module", [part.__name__, *([defined_attributes(part)] if is_by_value(part) else [])]
-    if isinstance(part, type | FunctionType) and not is_by_value(part):
+        return "module", [part.__name__, *([defined_attributes(part)] if is_opened(part) else [])]
+    if isinstance(part, type | FunctionType) and not is_opened(part):
         return "name", [part.__module__, part.__qualname__]
     if isinstance(part, type):
         return "class", [part.__qualname__, type(part), part.__bases__, defined_attributes(part)]

@@ -26,7 +26,7 @@ SERVERS = {"ui"}
 """These do not end by themselves, and have their own tests."""
 WITHOUT_ACTORS = {
     *("run", "replay", "play", "explore", "mutants", "impossibility", "linearizable"),
-    *("table", "topology", "scale", "tradeoff", "bench", "doctor"),
+    *("table", "topology", "scale", "tradeoff", "sweep", "bench", "doctor"),
 }
 NAMES = {"workshop", "shelf", "counter", "dict", "queue", "lock", "semaphore", "election", "barrier", "agreement"}
 WORK = [BLOB, "blocking", "awaited", 42, "worked"]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from rayrdma.clusters.nic import NicCache
+from rayrdma.laboratory.results.figures import inline
 from rayrdma.laboratory.results.html import Cell as GridCell
 from rayrdma.laboratory.results.html import (
     collapsible,
@@ -17,7 +18,7 @@ from rayrdma.laboratory.results.html import (
 )
 from rayrdma.laboratory.results.quantities import format_count, round_trips, seconds
 from rayrdma.laboratory.results.result import BLOCKED, DECIDED, VIOLATED
-from rayrdma.laboratory.studies.tradeoff.drawing import draw, inline
+from rayrdma.laboratory.studies.tradeoff.drawing import draw
 from rayrdma.laboratory.studies.tradeoff.sweep import MAX_ASYNCHRONOUS_PROCESSES
 
 from .bounds import BoundMeasured

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import io
-import re
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
 from rayrdma.clusters.nic import NicCache
+from rayrdma.laboratory.results.figures import INK, PAPER, QUIET, SHADE, STYLE
 from rayrdma.laboratory.results.quantities import seconds
 from rayrdma.laboratory.results.result import BLOCKED, DECIDED
 
@@ -18,37 +17,10 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
     from matplotlib.figure import Figure
 
-PAPER, INK, QUIET, RULE, SHADE = "#fdfdfb", "#1d1f21", "#686d73", "#dcdcd6", "#f1f1ea"
 COLOURS = {MESSAGE_PASSING: "#8a6d1f", RDMA_SCALE: "#2b5c8a", RDMA_FULL: "#b3261e"}
 """The colour of each system, from the HTML pages' light theme. Charts keep a light background in dark mode too."""
 LIGHTEST, DARKEST = "#9dc6e8", "#0f2f4f"
 """The two ends of the blue scale that encodes the number of processes."""
-STYLE: Any = {
-    "font.family": "sans-serif",
-    "font.size": 9.5,
-    "text.color": INK,
-    "axes.edgecolor": QUIET,
-    "axes.labelcolor": INK,
-    "axes.facecolor": PAPER,
-    "axes.linewidth": 0.8,
-    "axes.spines.top": False,
-    "axes.spines.right": False,
-    "axes.axisbelow": True,
-    "axes.titlelocation": "left",
-    "axes.titlesize": 11,
-    "axes.titleweight": "bold",
-    "axes.titlepad": 10,
-    "figure.facecolor": PAPER,
-    "grid.color": RULE,
-    "grid.linewidth": 0.8,
-    "legend.frameon": False,
-    "xtick.color": QUIET,
-    "ytick.color": QUIET,
-    "svg.fonttype": "path",  # draw text as outlines, so that it does not depend on the viewer's fonts
-    "svg.hashsalt": "rayrdma",  # fix the element ids, so that the same data gives an identical file
-}
-NO_METADATA = {"Creator": None, "Date": None, "Format": None, "Type": None}
-"""Turns off SVG metadata, so that files contain no date and no links to metadata vocabularies."""
 MARKS = {MESSAGE_PASSING: "s", RDMA_SCALE: "o", RDMA_FULL: "D"}
 RUNS: dict[str, dict[str, Any]] = {
     DECIDED: {"marker": "o", "ms": 2.2, "mec": PAPER, "mfc": PAPER, "ls": "none"},
@@ -72,30 +44,6 @@ def draw(
             figure.draw_without_rendering()
             figure.set_layout_engine("none")
     return figures
-
-
-def encode(figure: Figure, format: str) -> bytes:
-    """Return the figure as the contents of a ``png`` or ``svg`` file."""
-    import matplotlib
-
-    buffer = io.BytesIO()
-    with matplotlib.rc_context(STYLE):
-        if format == "svg":
-            figure.savefig(buffer, format=format, metadata=NO_METADATA)
-        else:
-            figure.savefig(buffer, format=format, dpi=160)
-    return buffer.getvalue()
-
-
-def inline(figure: Figure, name: str, label: str) -> str:
-    """Return the figure as a self-contained ``<svg>`` element. Prefix its ids with ``name`` to keep them unique."""
-    svg = encode(figure, "svg").decode()
-    svg = re.sub(r"<metadata>.*?</metadata>|<!--.*?-->", "", svg[svg.index("<svg") :], flags=re.DOTALL)
-    svg = re.sub(r'\b(id="|href="#|url\(#)', rf"\g<1>{name}-", svg).replace("xlink:href", "href")
-    head, _, rest = svg.partition(">")
-    size = re.search(r'viewBox="[^"]*"', head)
-    assert size is not None
-    return f'<svg {size[0]} role="img" aria-label="{label}">{rest.strip()}'
 
 
 def _tolerance(points: Sequence[Point], nic: NicCache) -> Figure:

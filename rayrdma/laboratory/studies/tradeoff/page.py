@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from rayrdma.laboratory.results.figures import DARK_MODE_STYLE, inline
 from rayrdma.laboratory.results.html import Cell, figure, grid, page, reproduction_section, verdict_paragraph
 from rayrdma.laboratory.results.quantities import seconds
 from rayrdma.laboratory.results.result import BLOCKED, DECIDED
 
-from .drawing import inline
 from .points import RDMA_SCALE, Point, Run, Tradeoff, percent
 
 if TYPE_CHECKING:
@@ -17,11 +17,13 @@ if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
 TITLE = "Fault tolerance against connections"
-MORE_STYLE = """
-@media (prefers-color-scheme: dark) { figure svg { padding: 1rem; background: #fdfdfb; border-radius: 6px; } }
+MORE_STYLE = (
+    DARK_MODE_STYLE
+    + """
 .figures td:first-child { white-space: nowrap; } .figures td:last-child { min-width: 0; }
 .figures th, .figures td { padding-right: 0.9rem; }
 """
+)
 
 
 def render(tradeoff: Tradeoff, figures: Mapping[str, Figure]) -> str:

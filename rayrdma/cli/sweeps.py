@@ -1,0 +1,90 @@
+"""The command ``sweep``."""
+
+from __future__ import annotations
+
+import warnings
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from rayrdma.cli.output import print_command_result, printable, progress_reporter, warn
+from rayrdma.model.errors import UsageError
+
+from .options import AsJson, Columns, MaxEvents, Offsets, Sizes, parse_column_names, parse_integers
+
+
+def sweep(
+    protocols: Annotated[
+        list[str],
+        typer.Argument(help="Built-in protocols, or path/to/file.py:ClassName, with parameters such as ,f=2."),
+    ],
+    topology: Annotated[
+        str | None, typer.Option(help="Comma-separated graphs or graph files.", show_default="complete")
+    ] = None,
+    processes: Annotated[str | None, typer.Option(help="Comma-separated numbers of processes.")] = None,
+    fraction: Annotated[str, typer.Option(help="Comma-separated fractions of the processes that crash.")] = "0",
+    seeds: Annotated[int, typer.Option(help="Number of runs of each combination.")] = 1,
+    crash: Annotated[
+        str, typer.Option(help="Which processes crash: random, or worst (the strongest attack found).")
+    ] = "random",
+    engine: Annotated[
+        str, typer.Option(help="sim (the simulator), ray (live runs) or array (the engine of `rayrdma scale`).")
+    ] = "sim",
+    degree: Annotated[str | None, typer.Option(help="Comma-separated degrees of random-regular graphs.")] = None,
+    offsets: Offsets = None,
+    sizes: Sizes = None,
+    columns: Columns = None,
+    memories: Annotated[int | None, typer.Option(help="Number of memories, for protocols without a graph.")] = None,
+    schedule: Annotated[
+        str, typer.Option(help="The simulator's schedule: constant, jitter or adversary.")
+    ] = "constant",
+    transport: Annotated[str, typer.Option(help="For live runs: auto, verbs, shm or ray-channel.")] = "auto",
+    timeout: Annotated[
+        float | None, typer.Option(help="Seconds that one run may take.", show_default="60 on Ray, otherwise 600")
+    ] = None,
+    max_events: MaxEvents = None,
+    address: Annotated[str | None, typer.Option(help="Address of a running Ray cluster.")] = None,
+    jobs: Annotated[
+        int | None, typer.Option(help="Number of simulated runs at a time.", show_default="one per core")
+    ] = None,
+    as_json: AsJson = False,
+    out: Annotated[Path, typer.Option(help="The sweep's folder. A sweep that is in it continues.")] = Path("results"),
+) -> int:
+    """Run protocols over graphs, sizes, crashes and seeds, and write a table and figures."""
+    from rayrdma.laboratory.studies.sweep.api import Sweep  # imported late: loads compiled kernels
+    from rayrdma.laboratory.studies.sweep.terminal import show_sweep
+
+    with warnings.catch_warnings(), progress_reporter(lines=not as_json) as report:
+        warnings.simplefilter("default", UserWarning)
+        warnings.showwarning = lambda message, *_, **__: warn(printable(str(message)))  # a sweep may last for hours
+        planned = Sweep(
+            protocols,
+            topologies=[] if topology is None else [name.strip() for name in topology.split(",")],
+            processes=[] if processes is None else parse_integers("--processes", processes),
+            fractions=_parse_fractions(fraction),
+            seeds=seeds,
+            degrees=[] if degree is None else parse_integers("--degree", degree),
+            offsets=None if offsets is None else parse_integers("--offsets", offsets),
+            sizes=None if sizes is None else parse_integers("--sizes", sizes),
+            columns=None if columns is None else parse_column_names(columns),
+            crash=crash,
+            engine=engine,
+            schedule=schedule,
+            transport=transport,
+            max_events=max_events,
+            memories=memories,
+            timeout=timeout,
+            address=address,
+            jobs=jobs,
+        )
+        result = planned.run(out, report)
+    print_command_result(result, as_json, show_sweep)
+    return result.exit_code
+
+
+def _parse_fractions(text: str) -> list[float]:
+    try:
+        return [float(part) for part in text.split(",")]
+    except ValueError as error:
+        raise UsageError(f"--fraction {text} is invalid; pass comma-separated numbers, such as 0,0.5") from error

@@ -1,0 +1,241 @@
+"""`rayrdma.Sweep`: runs the points that a folder lacks, and then writes the page and the figures."""
+
+from __future__ import annotations
+
+import importlib
+import warnings
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from numbers import Real
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from rayrdma.clusters.isolation import call_isolated
+from rayrdma.laboratory.results.result import UNKNOWN, VIOLATED
+from rayrdma.model.errors import EnvironmentProblem, ProtocolError, UsageError, require_integer
+from rayrdma.model.protocol import Protocol
+
+from .grid import DEFAULT_TIMEOUTS_S, LIVE, MAX_POINTS, Grid, Job, Settings, SweptProtocol, is_in_job_directory
+from .measure import Measured, check_live, failure_row, measure, measure_live, prove_bound
+from .pools import CallersThread, Countdown, Pool, Progress, local_pool, run_all, widest_pool
+from .rows import ERROR, INVALID, LOST, PROBLEMS, TIMEOUT, Point
+from .saved import RESULTS, SavedRows
+from .table import locked_folder
+from .topologies import list_families
+
+_EXIT_CODES = {VIOLATED: 1, LOST: EnvironmentProblem.exit_code, ERROR: ProtocolError.exit_code, TIMEOUT: 2, UNKNOWN: 2}
+_Bounds = dict[tuple[str, int], int | None]
+"""The proven bound of each graph, by its topology and size."""
+
+
+class SweepResult(msgspec.Struct, frozen=True):
+    """The summary of a finished sweep. Its paths are absolute.
+
+    Attributes:
+        table: the path of ``results.csv``, which has one row per run.
+        page: the path of the HTML page with the figures.
+        figures: the paths of the SVG and PDF files.
+        runs: the number of rows.
+        new_runs: how many of them were not in the folder before.
+        verdicts: the number of rows with each verdict.
+        problems: for each verdict other than ``decided``, ``done`` and ``blocked``, the reason in its first row.
+    """
+
+    table: str
+    page: str
+    figures: list[str]
+    runs: int
+    new_runs: int
+    verdicts: dict[str, int]
+    problems: dict[str, str]
+
+    @property
+    def exit_code(self) -> int:
+        """The command's exit code: 1 for a violation, else 69 for a lost run, 65 for an error, 2 for a run cut short.
+
+        It is 64 if no point could exist, and otherwise 0, also if runs have blocked.
+        """
+        if self.verdicts.keys() == {INVALID}:
+            return UsageError.exit_code
+        return next((code for verdict, code in _EXIT_CODES.items() if verdict in self.verdicts), 0)
+
+
+class Sweep:
+    """One run for each combination of a protocol, a topology, a size, a fraction that crashes and a seed.
+
+    Args:
+        protocols: built-in names, references such as ``mine.py:Mine,f=2``, or `Protocol` subclasses.
+        topologies: built-in names or graph files, for the protocols that run on a graph. If empty, ``complete``.
+        processes: the sizes. A graph that has a size of its own runs only at that size.
+        fractions: the fractions of the processes that crash before the start.
+        seeds: the number of runs for each combination. They have the seeds 0, 1 and so on.
+        degrees: the degrees of ``random-regular``, each of which is a topology of its own.
+        offsets, sizes, columns: as in `make_topology`. A torus without ``sizes`` is as square as its size allows.
+        crash: which processes crash: ``random``, or the ``worst`` set that a search finds on the graph.
+        engine: ``sim``, ``ray`` for live runs, or ``array`` for the engine of ``rayrdma scale``.
+        schedule, transport, max_events: as in `RunConfig`.
+        memories: the number of memories, for the protocols without a graph.
+        timeout: the seconds that one run may take. If None, 60 on Ray, and otherwise 600.
+        address: the address of a Ray cluster. If None, use the connected one or ``RAY_ADDRESS``, or else this host.
+        jobs: how many points run at a time, unless they are live. If None, one per core of the host or cluster.
+    Raises:
+        UsageError: an argument is invalid, or there are more than a million points.
+        ProtocolError: a protocol's file cannot be loaded.
+    """
+
+    def __init__(
+        self,
+        protocols: Iterable[str | type[Protocol]],
+        *,
+        topologies: Iterable[str | Path] = (),
+        processes: Iterable[int] = (),
+        fractions: Iterable[float] = (0.0,),
+        seeds: int = 1,
+        degrees: Iterable[int] = (),
+        offsets: Sequence[int] | None = None,
+        sizes: Sequence[int] | None = None,
+        columns: Sequence[str] | None = None,
+        crash: str = "random",
+        engine: str = "sim",
+        schedule: str = "constant",
+        transport: str = "auto",
+        max_events: int | None = None,
+        memories: int | None = None,
+        timeout: float | None = None,
+        address: str | None = None,
+        jobs: int | None = None,
+    ) -> None:
+        if timeout is None:
+            timeout = DEFAULT_TIMEOUTS_S.get(engine, 1.0)  # `Settings` refuses an unknown engine
+        elif isinstance(timeout, Real):
+            timeout = float(timeout)
+        settings = Settings(engine, crash, schedule, memories, transport, timeout, max_events)
+        swept = [SweptProtocol.of(protocol) for protocol in _as_list("protocols", protocols)]
+        names = [_as_name(topology) for topology in _as_list("topologies", topologies)]
+        degrees = [require_integer(degree, "a degree", 0) for degree in _as_list("degrees", degrees)]
+        if names and swept and not any(protocol.needs_graph for protocol in swept):
+            raise UsageError("none of these protocols runs on a shared-memory graph; omit the topologies")
+        if memories is not None and all(protocol.needs_graph for protocol in swept):
+            raise UsageError("on a graph, each process has one memory; omit the number of memories")
+        families = list_families(names or ["complete"], degrees, offsets, sizes, columns)
+        axes = _as_list("processes", processes), _as_list("fractions", fractions)
+        self._grid = Grid(swept, families, *axes, seeds, settings)
+        self._address = address
+        self._jobs = None if jobs is None else require_integer(jobs, "the number of jobs", 1)
+
+    def run(self, out: Path | str, progress: Progress | None = None) -> SweepResult:
+        """Run the points that a folder lacks, save each at once, and write the page and the figures.
+
+        A point that fails becomes a row with its reason. An edited protocol, or a last line that was cut off, causes a
+        `UserWarning`.
+
+        Args:
+            out: the sweep's folder. It is created if necessary.
+            progress: called after each point with a description that includes the time left, the number of points done
+                and their total. `print` will do.
+        Raises:
+            UsageError: the folder holds another sweep, or a sweep is running in it.
+            EnvironmentProblem: Ray cannot be reached, or the folder cannot be written.
+        """
+        importlib.import_module("matplotlib")  # only the end needs it, but a missing extra must not waste a long sweep
+        folder = Path(out).absolute()
+        if is_in_job_directory(folder):
+            warnings.warn(
+                f"{folder} is in Ray's temporary copy of the working directory, which an edit of any file replaces; "
+                "to keep the results and to continue them, pass an absolute path with --out",
+                stacklevel=2,
+            )
+        with locked_folder(folder):
+            saved = SavedRows(folder, self._grid)
+            pending = [point for point in self._grid.points() if point not in saved.rows]
+            with _noting_saved_rows(saved, self._grid):
+                if pending:
+                    self._run_points(pending, saved, progress)
+                return self._report(folder, saved, len(pending), progress)
+
+    def _run_points(self, pending: Sequence[Point], saved: SavedRows, progress: Progress | None) -> None:
+        if self._grid.settings.engine != LIVE:
+            with widest_pool(self._jobs, self._address) as pool:
+                bounds = self._prove_bounds(pool, pending, saved, progress)
+                return self._measure_all(pool, pending, bounds, saved, progress)
+        from rayrdma.actors.ray_support.cluster import ray_session  # imported late: imports Ray
+
+        with ray_session(self._address):
+            with local_pool() as pool:
+                bounds = self._prove_bounds(pool, pending, saved, progress)
+            self._measure_all(CallersThread(), pending, bounds, saved, progress)
+
+    def _prove_bounds(
+        self, pool: Pool, pending: Sequence[Point], saved: SavedRows, progress: Progress | None
+    ) -> _Bounds:
+        """Return the bound of each graph. This is done once per graph, because it can take longer than many runs."""
+        known = (row for row in saved.rows.values() if row.topology and row.tolerated is not None)
+        bounds: _Bounds = {(row.topology, row.processes): row.tolerated for row in known}
+        examples = {(point.topology, point.processes): point for point in pending if point.topology}
+        unknown = [point for graph, point in examples.items() if graph not in bounds]
+        countdown = Countdown(progress if unknown else None, "proving the graphs' bounds", 0, len(unknown))
+        for point, result in run_all(pool, unknown, lambda point: partial(prove_bound, self._grid.job(point))):
+            bounds[point.topology, point.processes] = result()
+            countdown.advance()
+        return bounds
+
+    def _measure_all(
+        self, pool: Pool, pending: Sequence[Point], bounds: _Bounds, saved: SavedRows, progress: Progress | None
+    ) -> None:
+        grid = self._grid
+        run = _measure_live if grid.settings.engine == LIVE else measure
+        countdown = Countdown(progress, "running points", len(saved.rows), grid.size)
+        for point, result in run_all(pool, pending, lambda point: partial(run, grid.job(point)), grid.settings.timeout):
+            try:
+                row, replay = result()
+            except Exception as error:
+                row, replay = failure_row(grid.job(point), error), None
+            if point.topology:
+                row = msgspec.structs.replace(row, tolerated=bounds[point.topology, point.processes])
+            saved.add(row, replay)
+            countdown.advance()
+
+    def _report(self, folder: Path, saved: SavedRows, new_runs: int, progress: Progress | None) -> SweepResult:
+        from .page import write_report  # imported late: loads Matplotlib's figures
+
+        rows = saved.sort()
+        if progress is not None:
+            progress("drawing the figures", len(rows), len(rows))
+        page, figures = write_report(folder, rows)
+        verdicts = Counter(row.verdict for row in rows)
+        reasons = {row.verdict: row.reason for row in reversed(rows)}
+        problems = {verdict: reasons[verdict] for verdict in PROBLEMS if verdict in verdicts}
+        paths = [*map(str, figures)]
+        return SweepResult(str(folder / RESULTS), str(page), paths, len(rows), new_runs, dict(verdicts), problems)
+
+
+def _measure_live(job: Job) -> Measured:
+    refusal = call_isolated(partial(check_live, job), timeout=job.settings.timeout)
+    return measure_live(job) if refusal is None else Measured(refusal)
+
+
+@contextmanager
+def _noting_saved_rows(saved: SavedRows, grid: Grid) -> Iterator[None]:
+    try:
+        yield
+    except BaseException as error:
+        error.add_note(f"{len(saved.rows):,} of {grid.size:,} rows are saved, and the same command continues")
+        raise
+
+
+def _as_list(name: str, values: Any) -> list[Any]:
+    if isinstance(values, str | bytes) or not isinstance(values, Iterable):
+        raise UsageError(f"{name}={values!r} is invalid; pass a list")
+    if isinstance(values, range) and len(values) > MAX_POINTS:  # the list alone could exhaust the memory
+        raise UsageError(f"{name} has {len(values):,} values, and a sweep's limit is {MAX_POINTS:,} points; use fewer")
+    return [*values]
+
+
+def _as_name(topology: object) -> str:
+    if not isinstance(topology, str | Path) or not str(topology).isprintable():
+        raise UsageError(f"{topology!r} is not a topology's name; pass a built-in name, or the path of a graph file")
+    return str(topology)

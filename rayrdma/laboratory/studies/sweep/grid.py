@@ -1,0 +1,255 @@
+"""The validated description of a sweep: its points, and what each of them needs in order to run."""
+
+from __future__ import annotations
+
+import hashlib
+import math
+import shlex
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import asdict, dataclass
+from numbers import Real
+from typing import Any
+
+from rayrdma.actors.laboratory.by_value import dump
+from rayrdma.laboratory.inputs.event_limit import check_event_limit
+from rayrdma.laboratory.inputs.reference import check_protocol, reference_to, resolve
+from rayrdma.laboratory.inputs.scenario import SCHEDULES, TRANSPORTS, check_choice
+from rayrdma.laboratory.simulator.batch.shard import COMMON, LOCAL
+from rayrdma.model.errors import UsageError, require_integer
+from rayrdma.model.protocol import Protocol
+from rayrdma.protocols.hybrid_ben_or import HybridBenOr, HybridBenOrCommonCoin
+from rayrdma.protocols.mm_paxos import MMPaxos
+from rayrdma.version import VERSION
+
+from .code_digest import digest_protocol
+from .rows import Point, Row
+from .topologies import GRAPH_SEED, Family, format_option
+
+SIMULATED, LIVE, ARRAY = ENGINES = "sim", "ray", "array"
+MAX_POINTS = 1_000_000
+"""The rows of a sweep stay in memory, at about a kilobyte each."""
+DEFAULT_TIMEOUTS_S = {SIMULATED: 600.0, ARRAY: 600.0, LIVE: 60.0}
+"""A blocked live point waits for the whole limit. The other engines prove that a run is blocked, and end at once."""
+ARRAY_COINS: dict[type[Protocol], str] = {HybridBenOr: LOCAL, HybridBenOrCommonCoin: COMMON, MMPaxos: COMMON}
+"""The protocols of the array engine, each with the ``--coin`` of ``rayrdma scale``."""
+
+
+@dataclass(frozen=True)
+class Settings:
+    """What all points of a sweep share. Each field is an argument of `Sweep` and a column of the results."""
+
+    engine: str
+    crash: str
+    schedule: str
+    memories: int | None
+    transport: str
+    timeout: float
+    max_events: int | None
+
+    def __post_init__(self) -> None:
+        check_choice("engine", self.engine, ENGINES)
+        check_choice("choice of crashes", self.crash, ("random", "worst"))
+        check_choice("schedule", self.schedule, SCHEDULES)
+        check_choice("transport", self.transport, TRANSPORTS)
+        if self.memories is not None:
+            require_integer(self.memories, "the number of memories", 0)
+        if not isinstance(self.timeout, Real) or not 0 < self.timeout < math.inf:
+            raise UsageError(f"a timeout of {self.timeout!r} is invalid; use a finite number of seconds above 0")
+        if self.max_events is not None:
+            check_event_limit(self.max_events)
+        # A row records these, and must not claim a setting that had no effect.
+        if self.schedule != "constant" and self.engine != SIMULATED:
+            raise UsageError("only the simulator has schedules; omit --schedule, or use --engine sim")
+        if self.transport != "auto" and self.engine != LIVE:
+            raise UsageError("only live points have a transport; omit --transport, or use --engine ray")
+
+
+@dataclass(frozen=True)
+class SweptProtocol:
+    """One protocol of a sweep, in a form that a worker on any node can load.
+
+    Attributes:
+        reference: the protocol as the user has named it, for the command that repeats a run.
+        replayed_as: its reference in a replay file.
+        pickled: its class, for `by_value.load`.
+        coin: its entry in `ARRAY_COINS`, or None.
+    """
+
+    name: str
+    reference: str
+    replayed_as: str
+    pickled: bytes
+    digest: int
+    needs_graph: bool
+    coin: str | None
+
+    @classmethod
+    def of(cls, named: str | type[Protocol]) -> SweptProtocol:
+        """Load a protocol.
+
+        Raises:
+            UsageError, ProtocolError: there is no such protocol, or its file cannot be loaded.
+        """
+        protocol = resolve(named) if isinstance(named, str) else check_protocol(named)
+        absolute = reference_to(protocol)
+        reference = named if isinstance(named, str) else absolute
+        replayed_as = reference if is_in_job_directory(absolute) else absolute
+        pickled, digest = dump(protocol, [protocol]), digest_protocol(protocol)
+        coin = ARRAY_COINS.get(protocol)
+        return cls(protocol.name, reference, replayed_as, pickled, digest, protocol.needs_graph, coin)
+
+
+def is_in_job_directory(path: object) -> bool:
+    """Return whether an absolute path lies in Ray's temporary copy of a job's working directory."""
+    return "/runtime_resources/working_dir_files/" in str(path)
+
+
+@dataclass(frozen=True)
+class Job:
+    """A point with everything that a worker needs to run it. ``family`` is None if the protocol needs no graph."""
+
+    point: Point
+    protocol: SweptProtocol
+    family: Family | None
+    settings: Settings
+
+    @property
+    def digest(self) -> str:
+        """A digest of the protocol's code and of the graph's file. The letter keeps it from being read as a number."""
+        graph = "" if self.family is None else self.family.digest
+        return "d" + hashlib.sha256(f"{self.protocol.digest} {graph}".encode()).hexdigest()[:12]
+
+    def row(self, verdict: str, reason: str, **measured: Any) -> Row:
+        """Return the row of this point."""
+        return Row(
+            **self.point._asdict(),
+            **asdict(self.settings),
+            **measured,
+            verdict=verdict,
+            reason=" ".join(reason.split()),
+            command=self._command(),
+            version=VERSION,
+            digest=self.digest,
+        )
+
+    def _command(self) -> str:
+        """Return the command that repeats this run, or nothing if no graph has its size."""
+        point, settings = self.point, self.settings
+        try:
+            options = self._system_options()
+        except UsageError:
+            return ""
+        if point.fraction:
+            options |= {"crash": settings.crash, "fraction": point.fraction}
+        options["seed"] = point.seed
+        if settings.engine == ARRAY:
+            name = MMPaxos.name if point.protocol == MMPaxos.name else HybridBenOr.name
+            words = ["scale", "--protocol", name, "--coin", str(self.protocol.coin), "--engine", SIMULATED]
+        elif settings.engine == LIVE:
+            words = ["run", self.protocol.reference, "--engine", LIVE, "--transport", settings.transport]
+            options |= {"timeout": settings.timeout, "max-events": settings.max_events}
+        else:
+            words = ["run", self.protocol.reference, "--schedule", settings.schedule]
+            options["max-events"] = settings.max_events
+        for option, value in options.items():
+            words += () if value is None else (f"--{option}", format_option(value))
+        return shlex.join(["rayrdma", *words])
+
+    def _system_options(self) -> dict[str, Any]:
+        if self.family is None:
+            return {"processes": self.point.processes, "memories": self.settings.memories}
+        seed = GRAPH_SEED if self.family.is_random else None
+        return {"topology": self.family.name, **self.family.arguments(self.point.processes), "graph-seed": seed}
+
+
+class Grid:
+    """All points of a sweep.
+
+    A protocol without a graph runs once for each size, whatever the topologies. A graph with a size of its own runs
+    only at that size.
+
+    Raises:
+        UsageError: an axis is empty or has an invalid value, or there are too many points.
+    """
+
+    def __init__(
+        self,
+        protocols: Sequence[SweptProtocol],
+        families: Sequence[Family],
+        sizes: Sequence[int],
+        fractions: Sequence[float],
+        seeds: int,
+        settings: Settings,
+    ) -> None:
+        self.settings = settings
+        self._protocols = _by_name(protocols)
+        self._families = {family.label: family for family in families}
+        self._seeds = require_integer(seeds, "the number of seeds", 1)
+        self._fractions = sorted({_check_fraction(fraction) for fraction in fractions})
+        if not self._protocols or not self._fractions:
+            raise UsageError("a sweep needs at least one protocol, and at least one fraction, such as 0")
+        for protocol in protocols:
+            if settings.engine == ARRAY and protocol.coin is None:
+                offered = ", ".join(each.name for each in ARRAY_COINS)
+                raise UsageError(f"the array engine runs only {offered}; use --engine sim for {protocol.name}")
+        self._sizes = sorted({require_integer(size, "a number of processes", 1) for size in sizes})
+        # The position of each (protocol, topology, size), which orders the rows.
+        self._systems = {system: position for position, system in enumerate(self._list_systems())}
+        self.size = len(self._systems) * len(self._fractions) * self._seeds
+        if self.size > MAX_POINTS:
+            raise UsageError(
+                f"this sweep has {self.size:,} points, and the limit is {MAX_POINTS:,}; use fewer seeds or values"
+            )
+
+    def _list_systems(self) -> Iterator[tuple[str, str, int]]:
+        own_sizes = sorted({family.fixed.n for family in self._families.values() if family.fixed is not None})
+        count = 0
+        for name, protocol in self._protocols.items():
+            for label, family in self._families.items() if protocol.needs_graph else [("", None)]:
+                if family is None:
+                    sizes = self._sizes or own_sizes
+                else:
+                    sizes = self._sizes if family.fixed is None else [family.fixed.n]
+                if not sizes:
+                    raise UsageError(f"{label or name} needs its numbers of processes, as in --processes 10,100")
+                if (count := count + len(sizes)) > MAX_POINTS:  # even this list would be too long
+                    raise UsageError(f"this sweep has more than the limit of {MAX_POINTS:,} points; use fewer values")
+                yield from ((name, label, size) for size in sizes)
+
+    def points(self) -> Iterator[Point]:
+        """Yield the points seed by seed, so that the first ones predict the time that the others take."""
+        for seed in range(self._seeds):
+            for system in self._systems:
+                yield from (Point(*system, fraction, seed) for fraction in self._fractions)
+
+    def __contains__(self, point: Point) -> bool:
+        return point[:3] in self._systems and point.fraction in self._fractions and 0 <= point.seed < self._seeds
+
+    def position(self, row: Row) -> tuple[int, float, int]:
+        """Return the key that sorts the rows."""
+        return self._systems[row.protocol, row.topology, row.processes], row.fraction, row.seed
+
+    def job(self, point: Point) -> Job:
+        """Return the job of one of the points."""
+        return Job(point, self._protocols[point.protocol], self._families.get(point.topology), self.settings)
+
+
+def _by_name(protocols: Sequence[SweptProtocol]) -> Mapping[str, SweptProtocol]:
+    named: dict[str, SweptProtocol] = {}
+    for protocol in protocols:
+        if not protocol.name or not protocol.name.isprintable():
+            raise UsageError(f"the name {protocol.name!r} does not fit into a table; use one line of printable text")
+        earlier = named.setdefault(protocol.name, protocol)
+        if earlier.digest != protocol.digest:
+            raise UsageError(
+                f"{earlier.reference} and {protocol.reference} are both named {protocol.name!r}; "
+                "give each class its own `name`"
+            )
+    return named
+
+
+def _check_fraction(fraction: Any) -> float:
+    if not isinstance(fraction, Real) or not 0 <= float(fraction) < 1:
+        raise UsageError(f"a fraction that crashes must be 0 or more and less than 1, not {fraction!r}")
+    # Rounding removes the noise of 0.1 * 3, which a spreadsheet would not keep. Adding 0 turns -0.0 into 0.0.
+    return round(float(fraction), 12) + 0.0

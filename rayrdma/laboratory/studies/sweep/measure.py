@@ -1,0 +1,189 @@
+"""Runs one point of a sweep. Apart from `measure_live`, these functions run in a worker process."""
+
+from __future__ import annotations
+
+import gc
+import tempfile
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import msgspec
+
+from rayrdma.actors.laboratory.by_value import load
+from rayrdma.actors.laboratory.wiring import MAY_NEED_TIME, OWN_CODE
+from rayrdma.clusters.isolation import TimedOut
+from rayrdma.laboratory.costs import Costs
+from rayrdma.laboratory.experiment import Experiment, RunConfig, ScalingConfig
+from rayrdma.laboratory.faults.plan import CrashSet
+from rayrdma.laboratory.inputs.crash_sets import certified_survivors, crash_count
+from rayrdma.laboratory.inputs.scenario import check_size
+from rayrdma.laboratory.results.recording import REPLAY
+from rayrdma.laboratory.results.replay import load_replay
+from rayrdma.laboratory.results.result import BLOCKED, DECIDED, VIOLATED, Result
+from rayrdma.laboratory.studies.scale.ballots import run_ballots
+from rayrdma.laboratory.studies.scale.run import ScaleConfig, run_scale
+from rayrdma.model.errors import EnvironmentProblem, NoSuchRegister, RayrdmaError, UsageError, ValueTooLarge
+from rayrdma.model.protocol import Protocol, tolerated_failures
+from rayrdma.protocols.mm_paxos import MMPaxos
+
+from .grid import ARRAY, LIVE, SIMULATED, Job
+from .rows import ERROR, INVALID, LOST, TIMEOUT, Row
+from .topologies import build_graph
+
+MAX_EXACT_PROCESSES = 40
+"""The largest graph, in processes, whose exact tolerance the solver computes. That takes a few seconds."""
+DELAYS_PER_BEN_OR_ROUND = 6
+"""In the array engine, each of a round's two phases is a swap and a message, for all processes together."""
+
+
+class Measured(NamedTuple):
+    """The row of a point, and the replay file of its violation if it has one."""
+
+    row: Row
+    replay: bytes | None = None
+
+
+def prove_bound(job: Job) -> int | None:
+    """Return how many crashes provably leave a majority represented on a point's graph, or None if it has no graph."""
+    assert job.family is not None
+    try:
+        graph = build_graph(job.family, _checked_size(job))
+        return graph.n - certified_survivors(graph, MAX_EXACT_PROCESSES)
+    except UsageError:  # the point's own row gives the reason
+        return None
+
+
+def measure(job: Job) -> Measured:
+    """Run a point in the simulator or in the array engine."""
+    gc.set_threshold(50_000, 20, 50)  # a trace has many objects, but no cycles
+    try:
+        if job.settings.engine == ARRAY:
+            return Measured(_run_arrays(job))
+        row = _row(job, _experiment(job).run())
+        return Measured(row, _record_replay(job) if row.verdict == VIOLATED else None)
+    except Exception as error:
+        return Measured(failure_row(job, error))
+
+
+def check_live(job: Job) -> Row | None:
+    """Return the row of a live point that cannot start. This runs the protocol's class methods, which may hang."""
+    try:
+        scenario = _experiment(job).scenario()
+        tolerated_failures(scenario.protocol, scenario.n, scenario.memories)
+    except Exception as error:
+        return failure_row(job, error)
+    return None
+
+
+def measure_live(job: Job) -> Measured:
+    """Run a point on Ray, with this process as the driver."""
+    result = _experiment(job).run()
+    assert result.costs is not None
+    # A sweep's own crashes precede the round, so whoever is missing was lost by accident, or hangs.
+    if result.costs.uncounted and result.verdict != VIOLATED and OWN_CODE not in result.reason:
+        missing = f"{result.costs.uncounted} processes were lost with their actors or nodes"
+        return Measured(job.row(LOST, f"{missing}: {result.reason}"))
+    return Measured(_row(job, result))
+
+
+def failure_row(job: Job, error: Exception) -> Row:
+    """Return the row of a point that has raised an exception."""
+    if isinstance(error, TimedOut):
+        verdict, reason = TIMEOUT, f"still running after {job.settings.timeout:g} s; raise --timeout"
+    elif isinstance(error, EnvironmentProblem | MemoryError | OSError):
+        verdict, reason = LOST, str(error) or "out of memory"
+    elif isinstance(error, UsageError) and not isinstance(error, NoSuchRegister | ValueTooLarge):
+        return job.row(INVALID, str(error))
+    else:
+        verdict, reason = ERROR, str(error) if isinstance(error, RayrdmaError) else f"{type(error).__name__}: {error}"
+    return job.row(verdict, reason, crashed=round(job.point.fraction * job.point.processes))
+
+
+def _checked_size(job: Job) -> int:
+    """Return a point's size, unless its engine would refuse it only after a large graph has been built."""
+    if job.settings.engine != ARRAY:
+        check_size(job.point.processes, 0)
+    return job.point.processes
+
+
+def _experiment(job: Job, storage: str | None = None) -> Experiment:
+    point, settings = job.point, job.settings
+    if job.family is None:
+        scaling = ScalingConfig(point.processes, settings.memories)
+    else:
+        scaling = ScalingConfig(topology=build_graph(job.family, _checked_size(job)))
+    config = RunConfig(
+        engine=settings.engine,
+        transport=settings.transport,
+        schedule=settings.schedule,
+        seed=point.seed,
+        timeout=settings.timeout,
+        storage=storage,
+        max_events=settings.max_events,
+    )
+    faults = [CrashSet(settings.crash, point.fraction)] if point.fraction else []
+    return Experiment(load(job.protocol.pickled), scaling=scaling, run=config, faults=faults)
+
+
+def _row(job: Job, result: Result) -> Row:
+    verdict = result.verdict
+    if (
+        job.settings.engine == LIVE
+        and verdict == BLOCKED
+        and (MAY_NEED_TIME in result.reason or OWN_CODE in result.reason)
+    ):
+        verdict = TIMEOUT
+    tolerated = None
+    if job.family is None:
+        protocol: type[Protocol] = load(job.protocol.pickled)
+        tolerated = tolerated_failures(protocol, job.point.processes, result.memories).processes
+    return job.row(
+        verdict,
+        result.reason,
+        crashed=len(result.faults),
+        tolerated=tolerated,
+        delays=result.first_decision_delays,
+        seconds=result.first_decision_seconds,
+        rounds=result.round_log[-1].rounds_taken or None,
+        **_cost_columns(result.costs, ""),
+        **_cost_columns(result.first_decision_costs, "first_"),
+    )
+
+
+def _cost_columns(costs: Costs | None, prefix: str) -> dict[str, Any]:
+    counts = {} if costs is None or costs.uncounted else msgspec.structs.asdict(costs)
+    return {prefix + name: count for name, count in counts.items() if name != "uncounted"}
+
+
+def _record_replay(job: Job) -> bytes:
+    """Repeat a simulated run with a run folder, and return its replay file."""
+    with tempfile.TemporaryDirectory(prefix="rayrdma-") as storage:
+        folder = _experiment(job, storage).run().folder
+        assert folder is not None
+        replay = load_replay(Path(folder, REPLAY))
+    # This worker has a copy of the class, which does not know its file.
+    return msgspec.json.encode(msgspec.structs.replace(replay, protocol=job.protocol.replayed_as))
+
+
+def _run_arrays(job: Job) -> Row:
+    assert job.family is not None
+    assert job.protocol.coin is not None
+    point = job.point
+    config = ScaleConfig(
+        build_graph(job.family, point.processes),
+        crash=job.settings.crash if point.fraction else "none",
+        fraction=point.fraction or None,
+        coin=job.protocol.coin,
+        seed=point.seed,
+        engine=SIMULATED,
+    )
+    crashed = crash_count(point.fraction, point.processes)
+    if point.protocol == MMPaxos.name:
+        ballots = run_ballots(config)
+        delays = ballots.delays if ballots.verdict == DECIDED else None
+        return job.row(ballots.verdict, ballots.reason, crashed=crashed, delays=delays)
+    result = run_scale(config)
+    if result.verdict != DECIDED:
+        return job.row(result.verdict, result.reason, crashed=crashed)
+    delays = DELAYS_PER_BEN_OR_ROUND * result.rounds
+    return job.row(result.verdict, result.reason, crashed=crashed, delays=delays, rounds=result.rounds)

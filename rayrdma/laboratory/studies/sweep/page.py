@@ -1,0 +1,123 @@
+"""Writes the figures of a sweep, and the self-contained page that shows them."""
+
+from __future__ import annotations
+
+import warnings
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+import matplotlib
+from matplotlib.layout_engine import ConstrainedLayoutEngine
+
+from rayrdma.laboratory.results.figures import DARK_MODE_STYLE, embed, encode
+from rayrdma.laboratory.results.html import Cell, collapsible, escape_text, figure, grid, page, verdict_paragraph
+from rayrdma.laboratory.results.quantities import format_count
+from rayrdma.laboratory.results.result import VIOLATED
+
+from .curves import group, measured_rows, series_of
+from .drawing import COSTS, ENGINE_NAMES, PRINT_STYLE, Artist
+from .rows import PROBLEMS, SUCCESSES, Row
+from .saved import RESULTS
+from .table import write_file
+
+PAGE = "sweep.html"
+FORMATS = "svg", "pdf"
+MAX_LISTED_RUNS = 50
+"""The page lists this many runs of each verdict that is a problem."""
+MORE_STYLE = """
+.figures td:last-child { min-width: 0; } a { color: var(--mark); }
+.runs li { margin-top: 0.6rem; overflow-wrap: anywhere; } .runs code { display: block; color: var(--quiet); }
+"""
+PIXELS_PER_IN = 137
+
+
+def write_report(folder: Path, rows: Sequence[Row]) -> tuple[Path, list[Path]]:
+    """Write the figures and the page, and return their paths."""
+    files: list[Path] = []
+    sections: list[str] = []
+    measured = measured_rows(rows)
+    with matplotlib.rc_context(PRINT_STYLE), warnings.catch_warnings():
+        # The page and the table show a name correctly even if the figures' font lacks one of its characters.
+        warnings.filterwarnings("ignore", "Glyph .* missing from", UserWarning)
+        for name, title, drawn in Artist(measured).figures() if measured else ():
+            ConstrainedLayoutEngine().execute(drawn)  # once, because an attached engine would run for each format
+            encoded = {format: encode(drawn, format, PRINT_STYLE) for format in FORMATS}
+            for format, content in encoded.items():
+                files.append(_figure_path(folder, name, format))
+                write_file(files[-1], content)
+            links = ", ".join(f'<a href="{file.name}">{file.name}</a>' for file in files[-len(FORMATS) :])
+            width = f"max-width: {drawn.get_figwidth() * PIXELS_PER_IN:.0f}px"
+            shown = f'<div style="{width}">{embed(encoded["svg"], name, title)}</div>'
+            sections += f"<h2>{title}</h2>", figure(shown, links)
+    _remove_other_figures(folder, files)
+    parts = [*_head(rows), *_problems(rows), *sections, "<h2>Every series</h2>", _series_table(measured)]
+    write_file(folder / PAGE, page("Sweep", parts, DARK_MODE_STYLE + MORE_STYLE).encode())
+    return folder / PAGE, files
+
+
+def _figure_path(folder: Path, name: str, format: str) -> Path:
+    return folder / f"sweep-{name}.{format}"
+
+
+def _remove_other_figures(folder: Path, written: Sequence[Path]) -> None:
+    """Remove the figures of an earlier version of the protocol for which there is no data now."""
+    names = "decided", "time", *(column.replace("_", "-") for column in COSTS)
+    for path in {_figure_path(folder, name, format) for name in names for format in FORMATS}.difference(written):
+        path.unlink(missing_ok=True)
+
+
+def _head(rows: Sequence[Row]) -> Iterator[str]:
+    verdicts = Counter(row.verdict for row in rows)
+    protocols = ", ".join(dict.fromkeys(row.protocol for row in rows))
+    yield f"<h1>Sweep of {escape_text(protocols)}</h1>"
+    yield (
+        f'<p class="lead">{format_count(len(rows), "run")} {ENGINE_NAMES[rows[0].engine]}. '
+        f'<a href="{RESULTS}">{RESULTS}</a> has a row for each, with the command that repeats it.</p>'
+    )
+    counts = ", ".join(f"{count} {verdict}" for verdict, count in verdicts.items())
+    yield verdict_paragraph(counts, verdicts.keys().isdisjoint(PROBLEMS))
+
+
+def _problems(rows: Sequence[Row]) -> Iterator[str]:
+    by_verdict = group(rows, lambda row: row.verdict)
+    for verdict in filter(by_verdict.__contains__, PROBLEMS):
+        runs = by_verdict[verdict]
+        items = "".join(map(_describe_run, runs[:MAX_LISTED_RUNS]))
+        rest = f"<p>{RESULTS} has the other {len(runs) - MAX_LISTED_RUNS}.</p>" if len(runs) > MAX_LISTED_RUNS else ""
+        listed = f'<ul class="runs">{items}</ul>{rest}'
+        yield collapsible(f"{verdict}: {format_count(len(runs), 'run')}", listed, open=verdict == VIOLATED)
+
+
+def _describe_run(row: Row) -> str:
+    graph = f" on {row.topology}" if row.topology else ""
+    point = f"{row.protocol}{graph}, n = {row.processes:,}, fraction {row.fraction:g}, seed {row.seed}"
+    replay = f' <a href="./{escape_text(row.replay)}">replay</a>' if row.replay else ""
+    command = f"<code>{escape_text(row.command)}</code>"
+    return f"<li><b>{escape_text(point)}:</b> {escape_text(row.reason)}{replay}{command}</li>"
+
+
+def _series_table(rows: Sequence[Row]) -> str:
+    heads = (
+        "protocol",
+        "topology",
+        ">n",
+        ">runs",
+        ">decided",
+        ">crashes proven tolerable",
+        ">fewest crashes in an undecided run",
+    )
+    lines: list[Sequence[Cell] | str] = []
+    for ((protocol, topology), n), runs in group(rows, lambda row: (series_of(row), row.processes)).items():
+        undecided = [run.crashed or 0 for run in runs if run.verdict not in SUCCESSES]
+        tolerated = next((run.tolerated for run in runs if run.tolerated is not None), None)
+        fewest = min(undecided, default=None)
+        is_within_bound = fewest is not None and tolerated is not None and fewest <= tolerated
+        numbers = n, len(runs), len(runs) - len(undecided), tolerated, fewest
+        *cells, last = ("-" if number is None else f"{number:,}" for number in numbers)
+        lines.append([protocol, topology or "-", *cells, (last, not is_within_bound)])
+    note = (
+        "On a graph, the bound is a number of crashes after which any survivors provably reach a majority of the "
+        "memories. The graph may tolerate more. Without a graph, the bound is the protocol's own claim."
+    )
+    return f'{grid(heads, lines)}<p class="footnote">{note}</p>'

@@ -1,0 +1,145 @@
+"""Runs many calls, each in a worker process that can be killed: on this host's cores, or in Ray tasks on a cluster."""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+import time
+import typing
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from contextlib import AbstractContextManager, contextmanager
+from functools import partial
+from typing import Any, TypeVar
+
+from rayrdma.clusters.capacity import processors
+from rayrdma.clusters.isolation import call_isolated
+
+P = TypeVar("P")
+T = TypeVar("T")
+Progress = Callable[[str, int, int], object]
+"""A callback for what is being done, how many parts of that are done, and how many there are."""
+ESTIMATE_INTERVAL_S = 10.0
+"""How often the time left is estimated anew. A log gets a line for each new estimate."""
+
+
+class Pool(typing.Protocol):
+    """Runs up to ``count`` calls at a time."""
+
+    count: int
+
+    def submit(self, call: Callable[[], Any], timeout: float | None) -> Future[Any]:
+        """Start a call that can be pickled. Its worker is killed after ``timeout`` seconds."""
+
+    def result(self, begun: Future[Any]) -> Any:
+        """Return the result of a finished call, or raise its exception.
+
+        Raises:
+            TimedOut: the call has reached its timeout.
+            EnvironmentProblem: its worker or its node was lost.
+        """
+
+
+class _LocalPool:
+    def __init__(self, count: int, threads: ThreadPoolExecutor, cancelled: threading.Event) -> None:
+        self.count = count
+        self._threads = threads
+        self._cancelled = cancelled
+
+    def submit(self, call: Callable[[], Any], timeout: float | None) -> Future[Any]:
+        return self._threads.submit(call_isolated, call, self._cancelled, timeout)
+
+    def result(self, begun: Future[Any]) -> Any:
+        return begun.result()
+
+
+class CallersThread:
+    """Runs one call at a time, within `submit`. Each call must enforce its timeout itself."""
+
+    count = 1
+
+    def submit(self, call: Callable[[], Any], timeout: float | None) -> Future[Any]:
+        future: Future[Any] = Future()
+        try:
+            future.set_result(call())
+        except Exception as error:
+            future.set_exception(error)
+        return future
+
+    def result(self, begun: Future[Any]) -> Any:
+        return begun.result()
+
+
+@contextmanager
+def local_pool(count: int | None = None) -> Iterator[Pool]:
+    """Provide ``count`` workers on this host, by default one per core. On exit, kill those that are still busy."""
+    count = count or processors()
+    cancelled = threading.Event()
+    with ThreadPoolExecutor(count) as threads:
+        try:
+            yield _LocalPool(count, threads, cancelled)
+        finally:
+            cancelled.set()
+
+
+def widest_pool(count: int | None, address: str | None) -> AbstractContextManager[Pool]:
+    """Provide workers on the cluster that is connected or named, as in a job. Without one, provide local workers."""
+    is_connected = "ray" in sys.modules and sys.modules["ray"].is_initialized()
+    if not (is_connected or address or os.environ.get("RAY_ADDRESS")):
+        return local_pool(count)
+    from rayrdma.actors.laboratory.ray_workers import workers_on_ray  # imported late: imports Ray
+
+    return workers_on_ray(count, address)
+
+
+def run_all(
+    pool: Pool, points: Sequence[P], call_of: Callable[[P], Callable[[], T]], timeout: float | None = None
+) -> Iterator[tuple[P, Callable[[], T]]]:
+    """Run the call of each point. As each finishes, yield the point and a function that returns or raises its result.
+
+    A worker gets its next point only after its previous one was handled, so a kill loses at most one point per worker.
+    """
+    waiting = iter(points)
+    in_flight: dict[Future[Any], P] = {}
+
+    def start_next() -> None:
+        for point in waiting:
+            in_flight[pool.submit(call_of(point), timeout)] = point
+            return
+
+    for _ in range(min(pool.count, len(points))):
+        start_next()
+    while in_flight:
+        for future in wait(in_flight, return_when=FIRST_COMPLETED).done:
+            yield in_flight.pop(future), partial(pool.result, future)
+            start_next()
+
+
+class Countdown:
+    """Reports progress with an estimate of the time left, which assumes that the points to come are like those done."""
+
+    def __init__(self, progress: Progress | None, what: str, done: int, total: int) -> None:
+        self._progress = progress or (lambda what, done, total: None)
+        self._what = self._description = what
+        self._done = self._done_at_start = done
+        self._total = total
+        self._began = time.monotonic()
+        self._estimate_at = self._began + ESTIMATE_INTERVAL_S / 5
+        self._progress(what, done, total)
+
+    def advance(self) -> None:
+        """Report that another point is done."""
+        self._done += 1
+        now = time.monotonic()
+        if now >= self._estimate_at and self._done < self._total:
+            self._estimate_at = now + ESTIMATE_INTERVAL_S
+            left_s = (now - self._began) / (self._done - self._done_at_start) * (self._total - self._done)
+            self._description = f"{self._what}, about {_format_duration(left_s)} left"
+        self._progress(self._description, self._done, self._total)
+
+
+def _format_duration(seconds: float) -> str:
+    if seconds < 100:
+        return f"{max(1, round(seconds))} s"
+    return f"{seconds / 60:.0f} min" if seconds < 6000 else f"{seconds / 3600:.1f} h"

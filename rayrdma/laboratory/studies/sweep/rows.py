@@ -1,0 +1,87 @@
+"""A row of ``results.csv``, and the verdicts that only a sweep has."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import msgspec
+
+from rayrdma.laboratory.results.result import DECIDED, DONE, UNKNOWN, VIOLATED
+
+INVALID = "invalid"
+"""The point cannot exist, such as a graph of odd degree and odd size."""
+ERROR = "error"
+"""The protocol raised an exception, broke a rule of the model, or did not yield."""
+TIMEOUT = "timeout"
+"""The point was still running at the time limit."""
+LOST = "lost"
+"""A worker, an actor or a node failed. This says nothing about the point, so the next start runs it again."""
+SUCCESSES = DECIDED, DONE
+PROBLEMS = VIOLATED, LOST, ERROR, TIMEOUT, UNKNOWN, INVALID
+"""The verdicts that need the user's attention, the most urgent first. A blocked run is an ordinary measurement."""
+
+
+class Point(NamedTuple):
+    """The coordinates of one run. ``topology`` is empty if the protocol needs no graph."""
+
+    protocol: str
+    topology: str
+    processes: int
+    fraction: float
+    seed: int
+
+
+class Row(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+    """One run. The order of the fields is that of the columns, which ``docs/laboratory/sweeps.md`` describes.
+
+    A simulated row holds no wall-clock time, so that the same sweep always gives the same file.
+    """
+
+    protocol: str
+    topology: str = ""
+    processes: int
+    fraction: float
+    seed: int
+    engine: str
+    verdict: str
+    reason: str = ""
+    crashed: int | None = None
+    tolerated: int | None = None
+    delays: int | None = None
+    seconds: float | None = None
+    rounds: int | None = None
+    messages: int | None = None
+    message_bytes: int | None = None
+    memory_operations: int | None = None
+    signatures: int | None = None
+    connections: int | None = None
+    max_messages: int | None = None
+    max_message_bytes: int | None = None
+    max_memory_operations: int | None = None
+    max_signatures: int | None = None
+    max_connections: int | None = None
+    first_messages: int | None = None
+    first_message_bytes: int | None = None
+    first_memory_operations: int | None = None
+    first_signatures: int | None = None
+    first_connections: int | None = None
+    first_max_messages: int | None = None
+    first_max_message_bytes: int | None = None
+    first_max_memory_operations: int | None = None
+    first_max_signatures: int | None = None
+    first_max_connections: int | None = None
+    crash: str
+    schedule: str
+    memories: int | None = None
+    transport: str
+    timeout: float
+    max_events: int | None = None
+    replay: str = ""
+    command: str = ""
+    version: str
+    digest: str
+
+    @property
+    def point(self) -> Point:
+        """The coordinates of the run."""
+        return Point(self.protocol, self.topology, self.processes, self.fraction, self.seed)

@@ -1,0 +1,104 @@
+"""Decides which of the rows in a sweep's folder still hold, and saves new ones."""
+
+from __future__ import annotations
+
+import hashlib
+import warnings
+from pathlib import Path
+
+import msgspec
+
+from rayrdma.laboratory.faults.listing import list_briefly
+from rayrdma.laboratory.results.quantities import format_count
+from rayrdma.laboratory.results.result import UNKNOWN
+from rayrdma.model.errors import UsageError
+
+from .grid import Grid
+from .rows import INVALID, LOST, TIMEOUT, Point, Row
+from .table import Table, write_file
+
+RESULTS, OUTDATED, REPLAYS = "results.csv", "outdated.csv", "replays"
+DEFINING_SETTINGS = "engine", "crash", "schedule", "memories", "transport"
+"""The settings that all rows of a folder share. The others are limits, which only decide whether a run gets to end."""
+
+
+class SavedRows:
+    """The rows of a locked folder that belong to a grid.
+
+    Attributes:
+        rows: the row of each point that need not run again.
+    Raises:
+        UsageError: the folder holds another sweep, or a damaged table. It is then left as it was.
+    """
+
+    def __init__(self, folder: Path, grid: Grid) -> None:
+        self._folder = folder
+        self._grid = grid
+        self._table = Table(folder / RESULTS, Row)
+        self.rows: dict[Point, Row] = {}
+        found = self._table.load()
+        outdated = []
+        for row in found:
+            if self._is_measurement(row) and not self._is_current(row):
+                outdated.append(row)
+            elif row.point in grid and self._is_current(row) and not self._may_end_otherwise(row):
+                self.rows.setdefault(row.point, row)
+        if outdated:
+            self._set_aside(outdated)
+        if len(self.rows) < len(found) or not found:
+            self._table.replace(self.rows.values())
+
+    def _is_measurement(self, row: Row) -> bool:
+        """Return whether a row must never be lost. Raise UsageError if it is one of another sweep."""
+        if row.verdict in (INVALID, LOST):  # so that a mistyped size can be corrected
+            return False
+        if other := self._foreign_part(row):
+            raise UsageError(
+                f"{self._folder} holds another sweep, with {other}; a sweep can only grow, "
+                "so include that, or choose another directory with --out"
+            )
+        return True
+
+    def _foreign_part(self, row: Row) -> str:
+        """Describe what a row has and the grid lacks. Return nothing if it is one of the grid's runs."""
+        for name in DEFINING_SETTINGS:
+            if (value := getattr(row, name)) != getattr(self._grid.settings, name):
+                return f"the default of --{name}" if value is None else f"--{name} {value}"
+        if row.point in self._grid:
+            return ""
+        graph = f" on {row.topology}" if row.topology else ""
+        return f"{row.protocol}{graph} at {row.processes} processes, fraction {row.fraction:g} and seed {row.seed}"
+
+    def _is_current(self, row: Row) -> bool:
+        return not self._foreign_part(row) and row.digest == self._grid.job(row.point).digest
+
+    def _may_end_otherwise(self, row: Row) -> bool:
+        settings = self._grid.settings
+        has_other_limits = (row.timeout, row.max_events) != (settings.timeout, settings.max_events)
+        return row.verdict == LOST or (has_other_limits and row.verdict in (TIMEOUT, UNKNOWN))
+
+    def _set_aside(self, rows: list[Row]) -> None:
+        outdated = Table(self._folder / OUTDATED, Row)
+        kept = set(outdated.load())  # an earlier start may have been killed before it removed them from the results
+        outdated.append(row for row in rows if row not in kept)
+        names = list_briefly([*dict.fromkeys(row.protocol for row in rows)])
+        warnings.warn(
+            f"the code or the graph file of {names} has changed, so {format_count(len(rows), 'point')} will run "
+            f"again; the old rows are in {outdated.path}",
+            stacklevel=1,
+        )
+
+    def add(self, row: Row, replay: bytes | None) -> None:
+        """Save a finished point."""
+        if replay is not None:
+            name = hashlib.sha256(repr((row.point, row.digest)).encode()).hexdigest()[:16]
+            row = msgspec.structs.replace(row, replay=f"{REPLAYS}/{name}.json")
+            write_file(self._folder / row.replay, replay)  # first, so that no row links to a missing file
+        self._table.append([row])
+        self.rows[row.point] = row
+
+    def sort(self) -> list[Row]:
+        """Put the rows into the grid's order, which does not depend on which point finished first, and return them."""
+        rows = sorted(self.rows.values(), key=self._grid.position)
+        self._table.replace(rows)
+        return rows

@@ -1,0 +1,34 @@
+"""Prints the summary of a sweep."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from pathlib import Path
+
+from rich.console import Console
+
+from rayrdma.laboratory.results.quantities import format_count
+from rayrdma.terminal import show_facts
+
+from .api import SweepResult
+from .rows import LOST
+
+
+def show_sweep(console: Console, result: SweepResult) -> None:
+    """Print the verdicts, one reason for each kind of problem, and where the files are."""
+    colour = {0: "green", 1: "red"}.get(result.exit_code, "yellow")
+    title = f"{format_count(result.runs, 'run')}, {result.new_runs} of them new"
+    show_facts(console, "sweep", (title, f"bold {colour}"), _facts(result))
+
+
+def _facts(result: SweepResult) -> Iterator[tuple[str, str]]:
+    yield "verdicts", ", ".join(f"{count} {verdict}" for verdict, count in result.verdicts.items())
+    for verdict, reason in result.problems.items():
+        example = "for example: " if result.verdicts[verdict] > 1 else ""
+        remedy = "; the same command runs the lost points again" if verdict == LOST else ""
+        yield verdict, f"{example}{reason}{remedy}"
+    yield "table", shlex.quote(result.table)
+    yield "page", shlex.quote(result.page)
+    if names := dict.fromkeys(Path(figure).stem for figure in result.figures):
+        yield "figures", f"{', '.join(names)}, as .svg and .pdf beside the page"

@@ -1,0 +1,43 @@
+"""A sweep on a Ray cluster: simulated points as tasks, and live points one at a time."""
+
+from pathlib import Path
+
+import pandas
+import pytest
+
+from rayrdma import Sweep
+from rayrdma.laboratory.studies.sweep import api
+from rayrdma.laboratory.studies.sweep.drawing import Artist
+from rayrdma.laboratory.studies.sweep.pools import local_pool
+from tests.laboratory.studies.sweep import protocols
+
+pytestmark = [pytest.mark.live, pytest.mark.slow, pytest.mark.usefixtures("on_ray")]
+FAILS = f"{protocols.__file__}:Fails"
+
+
+@pytest.fixture(autouse=True)
+def undrawn(monkeypatch):
+    monkeypatch.setattr(Artist, "figures", lambda self: iter(()))
+
+
+def test_tasks_give_the_same_table_as_local_workers(tmp_path, monkeypatch):
+    swept = Sweep([f"{FAILS},value=v1", "mm-paxos"], processes=range(1, 6), timeout=3)
+    with monkeypatch.context() as patch:
+        patch.setattr("rayrdma.laboratory.studies.sweep.pools.local_pool", None)
+        on_cluster = swept.run(tmp_path / "cluster")
+    monkeypatch.setattr(api, "widest_pool", lambda count, address: local_pool(count))
+    assert Path(on_cluster.table).read_text() == Path(swept.run(tmp_path / "local").table).read_text()
+    assert on_cluster.verdicts == {"decided": 6, "error": 1, "lost": 1, "violated": 1, "timeout": 1}
+
+
+def test_live_points_have_times_and_costs(tmp_path):
+    swept = Sweep(["paxos"], processes=[3], fractions=[0.3, 0.6], engine="ray", timeout=3)
+    decided, blocked = pandas.read_csv(swept.run(tmp_path).table).itertuples()
+    assert (decided.verdict, blocked.verdict) == ("decided", "blocked")
+    assert decided.first_messages >= 3 + 2  # a request to all, and the replies of both survivors
+    assert 0 < decided.seconds < 3
+
+
+def test_a_live_point_that_fails_is_a_row(tmp_path):
+    result = Sweep([FAILS], processes=range(1, 6), engine="ray", timeout=3).run(tmp_path)
+    assert [*pandas.read_csv(result.table).verdict] == ["decided", "error", "lost", "violated", "timeout"]

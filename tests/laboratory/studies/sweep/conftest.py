@@ -1,0 +1,17 @@
+import pytest
+
+from rayrdma.laboratory.studies.sweep.drawing import Artist
+
+
+@pytest.fixture
+def undrawn(monkeypatch):
+    """The figures take longer than a small sweep."""
+    monkeypatch.setattr(Artist, "figures", lambda self: iter(()))
+
+
+@pytest.fixture(autouse=True)
+def without_cluster(monkeypatch):
+    """Another test of this process may have left a Ray connected."""
+    from rayrdma.laboratory.studies.sweep.pools import local_pool
+
+    monkeypatch.setattr("rayrdma.laboratory.studies.sweep.api.widest_pool", lambda count, address: local_pool(count))

@@ -1,0 +1,39 @@
+"""Protocols with which a point of a sweep goes wrong."""
+
+import os
+import time
+
+from rayrdma import Protocol
+
+
+class Plain(Protocol):
+    name = "plain"
+    needs_memories = False
+    elects = False
+    value = "v0"
+
+    async def propose(self, value):
+        self.process.decide(self.value)
+
+
+class Fails(Plain):
+    """Goes wrong in a different way for each number of processes."""
+
+    name = "fails"
+
+    @classmethod
+    def tolerates(cls, n, m):
+        if n == 5:
+            time.sleep(1000)
+        return super().tolerates(n, m)
+
+    async def propose(self, value):
+        if self.process.n == 2:
+            raise KeyError("<script>alert(1)</script>\n=1+1")
+        if self.process.n == 3:
+            os._exit(3)
+        self.process.decide(value if self.process.n == 4 else "v0")
+
+
+class Formula(Plain):
+    name = '=HYPERLINK("x") <b>$_$</b> 名'

@@ -1,0 +1,131 @@
+"""A sweep's rows say what single runs say, and a point that fails is a row too."""
+
+import csv
+import json
+import shlex
+from pathlib import Path
+
+import msgspec
+import pandas
+import pytest
+
+import rayrdma
+from rayrdma import CrashSet, Experiment, RunConfig, ScalingConfig, Sweep, UsageError, make_topology
+from rayrdma.cli import main
+from tests.laboratory.results.pages import Page
+from tests.laboratory.studies.sweep import protocols
+
+pytestmark = pytest.mark.usefixtures("undrawn")
+FILE = protocols.__file__
+BEN_OR = "hybrid-ben-or-common-coin"
+
+
+def read(result):
+    return pandas.read_csv(result.table)
+
+
+def test_each_row_has_the_result_of_its_experiment(tmp_path):
+    options = {"topologies": ["ring", "random-regular"], "degrees": [3], "processes": [12], "schedule": "jitter"}
+    result = Sweep([BEN_OR, "paxos"], fractions=[0, 0.75], seeds=2, **options).run(tmp_path)
+    table = read(result)
+    assert (len(table), result.exit_code, {*result.verdicts}) == (12, 0, {"decided", "blocked"})
+    graphs = {"ring": make_topology("ring", processes=12)}
+    graphs["random-regular(degree=3)"] = make_topology("random-regular", processes=12, degree=3)
+    for row in table.itertuples():
+        graph = graphs.get(row.topology)
+        alone = Experiment(
+            row.protocol,
+            scaling=ScalingConfig(12, topology=graph),
+            run=RunConfig(schedule="jitter", seed=row.seed),
+            faults=[CrashSet("random", row.fraction)],
+        ).run()
+        assert (row.verdict, row.reason, row.crashed) == (alone.verdict, alone.reason, 12 * row.fraction)
+        assert row.tolerated == (5 if graph is None else rayrdma.fault_tolerance(graph, seconds=5).hybrid_ben_or)
+        for prefix, costs in ("", alone.costs), ("first_", alone.first_decision_costs):
+            for name in rayrdma.Costs.__struct_fields__[:-1]:
+                cell = getattr(row, prefix + name)
+                assert pandas.isna(cell) if costs is None else cell == getattr(costs, name)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("engine", "names"), [("sim", [BEN_OR, "disk-paxos"]), ("array", [BEN_OR, "mm-paxos"])])
+def test_the_command_of_a_row_repeats_its_run(engine, names, tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    Path("my graph.csv").write_text("source,target\n" + "".join(f"n{id},n{(id + 2) % 9}\n" for id in range(9)))
+    topologies = ["torus", "random-regular", "petersen", "my graph.csv"]
+    swept = Sweep(names, topologies=topologies, degrees=[2], processes=[20], fractions=[0.7], seeds=3, engine=engine)
+    table = read(swept.run("out"))
+    assert {*table.processes} == {20, 10, 9}
+    for row in table[table.seed > 0].itertuples():
+        main([*shlex.split(row.command)[1:], "--json"])
+        again = json.loads(capsys.readouterr().out)
+        assert (again["verdict"], again["reason"]) == (row.verdict, row.reason)
+        assert engine == "array" or again["costs"]["message_bytes"] == row.message_bytes
+
+
+@pytest.mark.slow
+def test_a_point_that_fails_is_a_row_and_the_others_run(tmp_path):
+    names = [f"{FILE}:Fails", "hybrid-ben-or"]
+    options = {"topologies": ["random-regular"], "degrees": [1], "processes": range(1, 7), "timeout": 3}
+    result = Sweep(names, **options).run(tmp_path)
+    table = read(result).set_index(["protocol", "processes"])
+    assert [*table.verdict["fails"]] == ["decided", "error", "lost", "violated", "timeout", "decided"]
+    assert [*table.verdict["hybrid-ben-or"]] == ["invalid", "decided"] * 3
+    assert "KeyError" in table.reason["fails", 2]
+    assert "exit code 3" in table.reason["fails", 3]
+    assert table.reason["fails", 5] == "still running after 3 s; raise --timeout"
+    assert "processes times degree must be even" in table.reason["hybrid-ben-or", 3]
+    assert (result.exit_code, [*result.problems]) == (1, ["violated", "lost", "error", "timeout", "invalid"])
+
+    replay = table.replay["fails", 4]
+    assert rayrdma.replay(tmp_path / replay).reason == table.reason["fails", 4]
+    page = Path(result.page).read_text()
+    assert f'href="./{replay}"' in page
+    assert "script" not in Page(page).tags
+
+    assert Sweep(names, **options).run(tmp_path).new_runs == 1  # the lost one
+    assert Sweep(names, **options | {"timeout": 1}).run(tmp_path).new_runs == 2
+
+
+def test_a_name_stays_text(tmp_path):
+    result = Sweep([protocols.Formula], processes=[2]).run(tmp_path)
+    (row,) = csv.DictReader(Path(result.table).read_text().splitlines())
+    assert row["protocol"] == f"'{protocols.Formula.name}"
+    assert "&lt;b&gt;$_$&lt;/b&gt; 名" in Path(result.page).read_text()
+    assert Sweep([protocols.Formula], processes=[2]).run(tmp_path).new_runs == 0
+
+
+@pytest.mark.parametrize(
+    ("names", "options", "said"),
+    [
+        (["paxos"], {"seeds": 10**9}, "1,000,000,000 points, and the limit is 1,000,000"),
+        (["paxos"], {"processes": range(1, 10**9)}, "limit is 1,000,000 points"),
+        (["paxos"], {"seeds": 0}, "number of seeds"),
+        (["paxos"], {"fractions": [50]}, "less than 1, not 50"),
+        (["paxos"], {"fractions": [float("nan")]}, "not nan"),
+        (["paxos"], {"processes": []}, "paxos needs its numbers of processes"),
+        (["paxos"], {"processes": 3}, "pass a list"),
+        (["paxos"], {"topologies": ["ring"]}, "omit the topologies"),
+        (["paxos"], {"engine": "array"}, "use --engine sim for paxos"),
+        (["paxos"], {"engine": "ray", "schedule": "jitter"}, "only the simulator has schedules"),
+        (["paxos"], {"timeout": 0}, "above 0"),
+        ("paxos", {}, "pass a list"),
+        ([], {}, "at least one protocol"),
+        ([BEN_OR], {"topologies": ["random-regular"]}, "needs --degree"),
+        ([BEN_OR], {"topologies": ["ring"], "degrees": [4]}, "none of the sweep's topologies takes --degree"),
+        ([BEN_OR], {"topologies": ["rnig"]}, "there is no topology 'rnig'"),
+        ([protocols.Plain, type("Other", (protocols.Plain,), {"value": 1})], {}, "both named 'plain'"),
+    ],
+)
+def test_an_invalid_sweep_is_refused_at_once(names, options, said):
+    with pytest.raises(UsageError, match=said):
+        Sweep(names, **{"processes": [3]} | options)
+
+
+@pytest.mark.parametrize(
+    ("verdicts", "code"),
+    [("blocked invalid", 0), ("invalid", 64), ("decided unknown", 2), ("timeout error", 65), ("error lost", 69)],
+)
+def test_the_exit_code(verdicts, code):
+    result = rayrdma.SweepResult("", "", [], 0, 0, {}, {})
+    assert msgspec.structs.replace(result, verdicts=dict.fromkeys(verdicts.split(), 1)).exit_code == code
