@@ -10,11 +10,14 @@ complete graph of 100,000 processes, with 5 x 10^9 connections, is therefore nev
 
 from __future__ import annotations
 
+import hashlib
 import platform
+import shutil
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
-from multiprocessing.pool import ThreadPool
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -24,19 +27,24 @@ from rayrdma.clusters.attack_kernels import grow
 from rayrdma.clusters.capacity import processors
 from rayrdma.clusters.exact import largest_blocking_set
 from rayrdma.clusters.nic import NicCache
-from rayrdma.clusters.spectral import MAX_DENSE_PROCESSES, spectrum
+from rayrdma.clusters.spectral import spectrum
 from rayrdma.clusters.topology import Topology, make_topology
 from rayrdma.installed import versions
 from rayrdma.laboratory.experiment import Experiment
+from rayrdma.laboratory.results.figures import encode
 from rayrdma.laboratory.results.folder import RunFolder
 from rayrdma.laboratory.simulator.batch.shard import ASYNCHRONOUS, COMMON, SYNCHRONOUS
 from rayrdma.laboratory.studies.scale.run import ScaleConfig, run_scale
+from rayrdma.laboratory.studies.sweep.measure import MAX_EXACT_PROCESSES
+from rayrdma.laboratory.studies.sweep.pools import Countdown, Progress, local_pool, run_all
+from rayrdma.laboratory.studies.sweep.table import FolderInUse, Table, locked_folder
 from rayrdma.model.errors import UsageError
 from rayrdma.model.protocol import Protocol
 from rayrdma.protocols.hybrid_ben_or import HybridBenOr
 from rayrdma.protocols.mm_paxos import MMPaxos
 from rayrdma.protocols.paxos import Paxos
 from rayrdma.protocols.protected_memory_paxos import ProtectedMemoryPaxos
+from rayrdma.version import VERSION
 
 from .points import (
     MESSAGE_PASSING,
@@ -56,8 +64,6 @@ MAX_COMPLETE_EDGES = 1_000_000
 """A complete graph with more edges than this is not built, so HBO is not run on it."""
 MAX_ASYNCHRONOUS_PROCESSES = 10_000
 """The largest run, in processes, that gives each process its own message order. A phase then takes O(n^2) time."""
-MAX_EXACT_PROCESSES = 40
-"""The largest graph, in processes, whose exact tolerance the solver computes. That takes a few seconds."""
 SOLVER_TIMEOUT_S = 20.0
 """The solver's time limit. If it expires, the bound proved so far is reported as certified instead of exact."""
 MAX_ROUNDS = 100
@@ -73,8 +79,11 @@ PROTOCOLS_OF: dict[str, tuple[type[Protocol], ...]] = {
 EXACT, CERTIFIED = "exact", "certified"
 FORMULA = "formula"
 
-Progress = Callable[[str, int, int], None]
-"""A callback that receives (description of the graph, graphs done, total graphs)."""
+
+class SavedPoint(msgspec.Struct, frozen=True):
+    """A `Point` of an unfinished study."""
+
+    json: str
 
 
 @dataclass(frozen=True)
@@ -111,35 +120,31 @@ def sweep(
         seed: the seed for the graphs, the attack search and the runs.
         nic: the NIC cache model. None uses the default parameters.
         storage: the directory in which to create a run folder with tradeoff.json, .csv, .parquet and .html, and the
-            charts as .png and .svg. None writes and draws nothing.
+            charts as .png and .svg. None writes and draws nothing. An interrupted study continues there.
     Raises:
         UsageError: a requested graph cannot exist, or does not fit in memory.
     """
     nic = nic or NicCache()
     processes, degrees = check_sweep(processes, degrees, seed)
     began = time.monotonic()
-    folder = RunFolder(storage, "tradeoff") if storage is not None else None
-    try:
-        points = _analyse_all(processes, degrees, seed, nic, progress or (lambda what, done, steps: None))
-    except BaseException:
+    with _unfinished_points(storage, processes, degrees, seed, nic) as saved:
+        points = _analyse_all(processes, degrees, seed, nic, saved, progress)
+        folder = RunFolder(storage, "tradeoff") if storage is not None else None
+        tradeoff = Tradeoff(
+            processes=processes,
+            degrees=degrees,
+            seed=seed,
+            nic=nic,
+            points=points,
+            delays={system: dict(map(_count_delays, protocols)) for system, protocols in PROTOCOLS_OF.items()},
+            machine=f"{platform.system()} {platform.machine()}, {processors()} cores",
+            versions=versions(),
+            elapsed=round(time.monotonic() - began, 1),
+            holds=as_expected(points),
+            folder=None if folder is None else str(folder.path),
+        )
         if folder is not None:
-            folder.path.rmdir()  # still empty: it was created early only to fail fast on an unwritable path
-        raise
-    tradeoff = Tradeoff(
-        processes=processes,
-        degrees=degrees,
-        seed=seed,
-        nic=nic,
-        points=points,
-        delays={system: dict(map(_count_delays, protocols)) for system, protocols in PROTOCOLS_OF.items()},
-        machine=f"{platform.system()} {platform.machine()}, {processors()} cores",
-        versions=versions(),
-        elapsed=round(time.monotonic() - began, 1),
-        holds=as_expected(points),
-        folder=None if folder is None else str(folder.path),
-    )
-    if folder is not None:
-        _write(folder, tradeoff)
+            _write(folder, tradeoff)
     return tradeoff
 
 
@@ -175,27 +180,49 @@ def check_sweep(processes: Sequence[int], degrees: Sequence[int], seed: int) -> 
 
 
 def _analyse_all(
-    processes: Sequence[int], degrees: Sequence[int], seed: int, nic: NicCache, progress: Progress
+    processes: Sequence[int],
+    degrees: Sequence[int],
+    seed: int,
+    nic: NicCache,
+    saved: Table[SavedPoint] | None,
+    progress: Progress | None,
 ) -> list[Point]:
+    """Return the point of each graph. Analyse those that ``saved`` lacks, and add each to it at once."""
     graphs = [(n, degree) for n in processes for degree in dict.fromkeys((0, *degrees, n - 1))]
-    points: list[Point] = []
-    progress("analysing graphs", 0, len(graphs))
-    for point in _map_graphs(lambda graph: analyse_graph(*graph, seed, nic), graphs):
-        points.append(point)
-        progress(f"n = {point.processes:,}, {point.topology}", len(points), len(graphs))
-    return points
+    earlier = [] if saved is None else [msgspec.json.decode(row.json, type=Point) for row in saved.load()]
+    points = {(point.processes, point.degree): point for point in earlier}
+    pending = [graph for graph in graphs if graph not in points]
+    pending.sort(reverse=True)  # the largest first, so that no core ends up alone with one of them
+    countdown = Countdown(progress, "analysing graphs", len(points), len(graphs))
+    with local_pool() as pool:
+        for graph, result in run_all(pool, pending, lambda graph: partial(analyse_graph, *graph, seed, nic)):
+            points[graph] = result()
+            if saved is not None:
+                saved.append([SavedPoint(msgspec.json.encode(points[graph]).decode())])
+            countdown.advance()
+    return [points[graph] for graph in graphs]
 
 
-def _map_graphs(analyse: Callable[[tuple[int, int]], Point], graphs: Sequence[tuple[int, int]]) -> Iterator[Point]:
-    """Yield ``analyse(graph)`` for each graph, given as (number of processes, degree).
-
-    Small graphs run one at a time, because computing a full spectrum already uses all cores. Large ones run in threads.
-    """
-    yield from map(analyse, (graph for graph in graphs if graph[0] <= MAX_DENSE_PROCESSES))
-    # Threads suffice because the slow code is compiled and releases the GIL. That code cannot be interrupted, so use a
-    # ThreadPool, which does not wait for its threads after Ctrl-C.
-    with ThreadPool() as pool:
-        yield from pool.imap(analyse, (graph for graph in graphs if graph[0] > MAX_DENSE_PROCESSES))
+@contextmanager
+def _unfinished_points(storage: Path | str | None, *arguments: object) -> Iterator[Table[SavedPoint] | None]:
+    """Provide the table from which a study with the same arguments continues. Remove it once it is not needed."""
+    if storage is None:
+        yield None
+        return
+    name = hashlib.sha256(repr((VERSION, arguments)).encode()).hexdigest()[:12]
+    table = Table(Path(storage, "tradeoff", f"unfinished-{name}", "points.csv"), SavedPoint)
+    with ExitStack() as stack:
+        try:
+            stack.enter_context(locked_folder(table.path.parent))
+        except FolderInUse:  # the same study is running, and saves these points. Each still gets its own run folder.
+            yield None
+            return
+        try:
+            yield table
+            table.path.unlink(missing_ok=True)
+        finally:
+            if not table.path.exists():
+                shutil.rmtree(table.path.parent)
 
 
 def analyse_graph(n: int, degree: int, seed: int, nic: NicCache) -> Point:
@@ -284,7 +311,7 @@ def _describe(n: int, degree: int) -> str:
 def _write(folder: RunFolder, tradeoff: Tradeoff) -> None:
     """Write the data files, the charts and the HTML page to the run folder."""
     from .columns import encode_columns  # imported here because these modules take a second to load
-    from .drawing import draw, encode
+    from .drawing import draw
     from .page import render
 
     folder.write("tradeoff.json", msgspec.json.format(msgspec.json.encode(tradeoff)))

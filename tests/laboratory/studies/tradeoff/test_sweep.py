@@ -162,11 +162,26 @@ def test_a_sweep_that_can_not_be_is_refused(
     assert not list(tmp_path.iterdir())
 
 
-def test_what_breaks_a_sweep_off_leaves_no_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def full(*graph: object) -> Point:
-        raise EnvironmentProblem("no room")
+def run_out_of_room(*graph: object) -> Point:
+    raise EnvironmentProblem("no room")
 
-    monkeypatch.setattr("rayrdma.laboratory.studies.tradeoff.sweep.analyse_graph", full)
+
+def test_what_breaks_a_sweep_off_leaves_no_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("rayrdma.laboratory.studies.tradeoff.sweep.analyse_graph", run_out_of_room)
     with pytest.raises(EnvironmentProblem, match="no room"):
         sweep((10,), (4,), storage=tmp_path)
     assert list((tmp_path / "tradeoff").iterdir()) == []
+
+
+@pytest.mark.slow
+def test_an_interrupted_sweep_continues(tmp_path: Path) -> None:
+    def interrupt(what: str, done: int, total: int) -> None:
+        if done == 2:
+            raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        sweep((10,), (3, 4), storage=tmp_path, progress=interrupt)
+    reports = []
+    swept = sweep((10,), (3, 4), storage=tmp_path, progress=lambda what, done, total: reports.append(done))
+    assert (reports, [point.degree for point in swept.points]) == ([2, 3, 4], [0, 3, 4, 9])
+    assert not list((tmp_path / "tradeoff").glob("unfinished*"))
