@@ -71,12 +71,15 @@ def progress_reporter(lines: bool, above: Callable[[], RenderableType] | None = 
 
 @contextmanager
 def _progress_log(console: Console) -> Iterator[ReportProgress]:
-    """Yield a progress callback that prints a line for each new activity, and a progress line every ten seconds."""
+    """Yield a progress callback that prints a line for each new activity, and a progress line every ten seconds.
+
+    What follows a semicolon in a description, such as the time left, does not make a new activity.
+    """
     now, started_at, finished = ("working", 0, 1), time.monotonic(), threading.Event()
 
     def report(what: str, done: int, steps: int) -> None:
         nonlocal now
-        if what != now[0]:
+        if what.partition(";")[0] != now[0].partition(";")[0]:
             console.print(what, soft_wrap=True)
         now = what, done, steps
 

@@ -250,7 +250,7 @@ class Artist:
         fits_one_line = sum(len(label) + 8 for label in labels) <= characters
         columns = len(labels) if fits_one_line else max(1, characters // (max(map(len, labels)) + 8))
         legend_in = LINE_HEIGHT_IN * (math.ceil(len(labels) / columns) + "".join(labels).count("\n")) + 0.08
-        offset = " Series are offset sideways." if len(self._series) > 1 else ""
+        offset = " Series are slightly offset." if len(self._series) > 1 else ""
         text = textwrap.wrap(f"{self._method()} {note}{offset}", int(characters * 1.25))
         below_in = legend_in + 0.8 * LINE_HEIGHT_IN * len(text) + 0.06
         figure = Figure(figsize=(width, height + below_in))

@@ -20,8 +20,6 @@ P = TypeVar("P")
 T = TypeVar("T")
 Progress = Callable[[str, int, int], object]
 """A callback for what is being done, how many parts of that are done, and how many there are."""
-ESTIMATE_INTERVAL_S = 10.0
-"""How often the time left is estimated anew. A log gets a line for each new estimate."""
 
 
 class Pool(typing.Protocol):
@@ -121,22 +119,18 @@ class Countdown:
 
     def __init__(self, progress: Progress | None, what: str, done: int, total: int) -> None:
         self._progress = progress or (lambda what, done, total: None)
-        self._what = self._description = what
+        self._what = what
         self._done = self._done_at_start = done
         self._total = total
         self._began = time.monotonic()
-        self._estimate_at = self._began + ESTIMATE_INTERVAL_S / 5
         self._progress(what, done, total)
 
     def advance(self) -> None:
         """Report that another point is done."""
         self._done += 1
-        now = time.monotonic()
-        if now >= self._estimate_at and self._done < self._total:
-            self._estimate_at = now + ESTIMATE_INTERVAL_S
-            left_s = (now - self._began) / (self._done - self._done_at_start) * (self._total - self._done)
-            self._description = f"{self._what}, about {_format_duration(left_s)} left"
-        self._progress(self._description, self._done, self._total)
+        per_point_s = (time.monotonic() - self._began) / (self._done - self._done_at_start)
+        left = _format_duration(per_point_s * (self._total - self._done))
+        self._progress(f"{self._what}; about {left} left", self._done, self._total)
 
 
 def _format_duration(seconds: float) -> str:

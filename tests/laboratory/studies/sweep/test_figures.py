@@ -96,4 +96,8 @@ def test_progress_has_the_time_left(monkeypatch):
         countdown = Countdown(lambda *report: reports.append(report), "running", 100, 122)
         countdown.advance()
         countdown.advance()
-    assert reports == [("running", 100, 122), ("running", 101, 122), ("running, about 5 min left", 102, 122)]
+    assert reports == [
+        ("running", 100, 122),
+        ("running; about 21 s left", 101, 122),
+        ("running; about 5 min left", 102, 122),
+    ]
