@@ -8,6 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pandas
 import pytest
 
 import rayrdma
@@ -20,6 +21,7 @@ from rayrdma.laboratory.studies.claims.measure import measure_table
 from rayrdma.protocols import PROTOCOLS
 from tests.cli.command import environment
 from tests.ray_home import ray_home
+from tests.readme import readme_sweep
 
 ROOT = Path(__file__).parent.parent
 README = (ROOT / "README.md").read_text(encoding="utf-8")
@@ -62,11 +64,22 @@ def test_the_delays_are_those_of_the_simulator(name: str) -> None:
     assert delays_in_the_table()[name] == measured
 
 
-def test_the_readme_shows_its_example_files() -> None:
+def test_the_readme_shows_its_example_file() -> None:
     """`tests/examples/test_examples.py` runs the examples and compares their output with the README."""
     programs = re.findall(r"```python\n(.*?)```", README, re.DOTALL)
-    assert programs == [(ROOT / "examples" / name).read_text() for name in ("inventory.py", "mm_experiment.py")]
+    assert programs == [(ROOT / "examples/inventory.py").read_text()]
     assert sum(map(bool, programs[0].splitlines())) <= 10
+
+
+@pytest.mark.slow
+def test_the_readmes_sweep_shows_what_the_text_says(tmp_path: Path) -> None:
+    """With one seed instead of twenty."""
+    assert main([*readme_sweep()[1:], "--seeds", "1", "--out", str(tmp_path)]) == 0
+    table = pandas.read_csv(tmp_path / "results.csv")
+    decided = table[table.verdict == "decided"].groupby(["topology", "processes"]).fraction.max()
+    assert decided["ring", 100] == decided["ring", 1000] == 0.5
+    assert decided["torus", 1000] < decided["torus", 100] <= decided["random-regular(degree=4)", 1000]
+    assert (table[table.crashed <= table.tolerated].verdict == "decided").all()
 
 
 @pytest.mark.slow

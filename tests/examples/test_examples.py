@@ -132,9 +132,9 @@ def test_the_readme_shows_the_output_of_its_example(on_ray: str, tmp_path: Path)
 
 @pytest.mark.slow
 @pytest.mark.live
-def test_the_readme_shows_the_output_of_its_experiment(on_ray: str, tmp_path: Path) -> None:
+def test_two_of_ten_processes_decide(on_ray: str, tmp_path: Path) -> None:
     output = run("mm_experiment.py", tmp_path)
-    assert f" -- python mm_experiment.py\n...\n{output}...\n```" in (ROOT / "README.md").read_text("utf-8")
+    assert output == "decided: 2 of 10 processes decided 1\nsurvivors: ['p0', 'p9'], violations: []\n"
 
 
 @pytest.mark.slow

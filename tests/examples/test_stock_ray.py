@@ -10,6 +10,7 @@ from rayrdma.laboratory.bench.ports import free_port
 from tests import commands
 from tests.actors import heads
 from tests.actors.leftovers import wait_for
+from tests.readme import readme_sweep
 
 pytestmark = [pytest.mark.live, pytest.mark.stock, pytest.mark.timeout(900)]
 
@@ -37,16 +38,16 @@ def test_jobs_and_clients_work_with_rays_own_workers(authenticated):
     def run(*command):
         return commands.succeed(*command, cwd=authenticated, **os.environ)
 
-    def submit(example):
+    def submit(*arguments):
         options = "--address", f"http://127.0.0.1:{dashboard}", "--working-dir", EXAMPLES
-        return run(heads.RAY, "job", "submit", *options, "--", sys.executable, example)
+        return run(heads.RAY, "job", "submit", *options, "--", sys.executable, *arguments)
 
     dashboard, agent, client = free_port(), free_port(), free_port()
     ports = f"--dashboard-port={dashboard}", f"--dashboard-agent-listen-port={agent}"
     with heads.head(authenticated, *ports, f"--ray-client-server-port={client}"):
         wait_for(lambda: heads.is_listening(agent), "the agent that runs jobs", heads.START_TIMEOUT_S)
         assert "apples after the kill: 3" in submit("inventory.py")
-        assert "survivors: ['p0', 'p9'], violations: []" in submit("mm_experiment.py")
+        assert "sweep  40 runs, 40 of them new" in submit("-m", *readme_sweep(1), "--out", authenticated / "own")
         assert "decided: 400 of 1000 processes decided" in submit("thousand.py")
         replica = run(sys.executable, "-c", CLIENT, f"ray://127.0.0.1:{client}")
     # This shows that the Ray was a stock one: the fork server would be the parent of its workers.
