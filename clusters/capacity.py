@@ -16,6 +16,10 @@ BYTES_PER_NODE = 200
 """A lower estimate of the memory needed per node of a graph that is read from a file."""
 
 
+class NotEnoughMemory(UsageError):
+    """A request needs more memory than is free at this moment."""
+
+
 def processors() -> int:
     """Return the number of usable CPUs: the size of the affinity mask, capped by any cgroup quota."""
     return min([len(os.sched_getaffinity(0)), *map(math.ceil, cgroups.processor_quotas())])
@@ -60,7 +64,7 @@ def require_bytes(needed: int, what: str) -> None:
     """
     available = bytes_available()
     if needed > available:
-        raise UsageError(
+        raise NotEnoughMemory(
             f"{what} would take about {format_byte_count(needed)}, but only {format_byte_count(available)} are free"
         )
 

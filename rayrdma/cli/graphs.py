@@ -172,7 +172,7 @@ def tradeoff(
 
     nic = NicCache(nic_cache_entries, nic_hit_ns, nic_miss_ns)
     sizes, connections = parse_integers("--processes", processes), parse_integers("--degrees", degrees)
-    with progress_reporter(lines=not as_json) as report:
+    with progress_reporter(lines=not as_json) as report, warnings_as_lines():
         swept = sweep(sizes, connections, seed, nic, out, report)
     print_command_result(swept, as_json, show)
     return 0 if swept.holds else VIOLATED

@@ -261,17 +261,19 @@ class Experiment:
                         self.protocol, self.inputs, scaling=scaling, run=self.config, faults=self.faults
                     )
                     return counted.run(progress, activity=activity)
-        scenario = self.scenario()
-        _dry_run_byzantine_log(scenario, self.config.engine)
-        with (
-            Recording(scenario, self.config.engine, self.config.storage) as recording,
-            _explain_byzantine_failure(scenario),
-        ):
-            if self.config.engine == "ray":
-                _run_live(scenario, recording, progress, activity)
-            else:
-                _run_simulated(scenario, recording, progress)
-        return recording.result()
+        return record_run(self, progress, activity).result()
+
+
+def record_run(experiment: Experiment, progress: Progress | None = None, activity: Activity | None = None) -> Recording:
+    """Run an experiment whose number of nodes is settled, and return its recording."""
+    scenario, config = experiment.scenario(), experiment.config
+    _dry_run_byzantine_log(scenario, config.engine)
+    with Recording(scenario, config.engine, config.storage) as recording, _explain_byzantine_failure(scenario):
+        if config.engine == "ray":
+            _run_live(scenario, recording, progress, activity)
+        else:
+            _run_simulated(scenario, recording, progress)
+    return recording
 
 
 @contextmanager

@@ -5,6 +5,7 @@ A *round* executes the protocol once. The *run folder* is the directory for the 
 
 from __future__ import annotations
 
+import hashlib
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -165,6 +166,14 @@ class Recording:
             costs=costs,
             first_decision_costs=first_decision_costs,
         )
+
+    def replay_of_only_round(self) -> bytes:
+        """Return the replay file of a simulated run of one round, which needs no run folder."""
+        ((_, choices, _),) = self._recorded_rounds
+        assert choices is not None
+        assert self._last is not None
+        digest = hashlib.sha256(encode_trace(list(self._last.trace or ()))).hexdigest()
+        return encode_replay(self.scenario, [choices], digest, versions())
 
     def _is_critical_node(self, parties: Sequence[str]) -> bool:
         """Return whether losing the node that hosts ``parties`` would exceed the protocol's fault tolerance.

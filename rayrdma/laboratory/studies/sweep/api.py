@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import shlex
 import warnings
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
@@ -15,14 +16,15 @@ from typing import Any
 import msgspec
 
 from rayrdma.clusters.isolation import call_isolated
+from rayrdma.laboratory.inputs.scenario import check_choice
 from rayrdma.laboratory.results.result import UNKNOWN, VIOLATED
 from rayrdma.model.errors import EnvironmentProblem, ProtocolError, UsageError, require_integer
 from rayrdma.model.protocol import Protocol
 
-from .grid import DEFAULT_TIMEOUTS_S, LIVE, MAX_POINTS, Grid, Job, Settings, SweptProtocol, is_in_job_directory
+from .grid import DEFAULT_TIMEOUTS_S, ENGINES, LIVE, MAX_POINTS, Grid, Job, Settings, SweptProtocol, is_in_job_directory
 from .measure import Measured, check_live, failure_row, measure, measure_live, prove_bound
 from .pools import CallersThread, Countdown, Pool, Progress, local_pool, run_all, widest_pool
-from .rows import ERROR, INVALID, LOST, PROBLEMS, TIMEOUT, Point
+from .rows import ERROR, INVALID, LOST, NO_GRAPH, PROBLEMS, TIMEOUT, Point, Row
 from .saved import RESULTS, SavedRows
 from .table import locked_folder
 from .topologies import list_families
@@ -42,7 +44,7 @@ class SweepResult(msgspec.Struct, frozen=True):
         runs: the number of rows.
         new_runs: how many of them were not in the folder before.
         verdicts: the number of rows with each verdict.
-        problems: for each verdict other than ``decided``, ``done`` and ``blocked``, the reason in its first row.
+        problems: for each verdict other than ``decided``, ``done`` and ``blocked``, a description of its first row.
     """
 
     table: str
@@ -109,8 +111,10 @@ class Sweep:
         address: str | None = None,
         jobs: int | None = None,
     ) -> None:
+        check_choice("engine", engine, ENGINES)
+        max_events = None if max_events is None else require_integer(max_events, "the limit of events", 1)
         if timeout is None:
-            timeout = DEFAULT_TIMEOUTS_S.get(engine, 1.0)  # `Settings` refuses an unknown engine
+            timeout = DEFAULT_TIMEOUTS_S[engine]
         elif isinstance(timeout, Real):
             timeout = float(timeout)
         settings = Settings(engine, crash, schedule, memories, transport, timeout, max_events)
@@ -173,9 +177,9 @@ class Sweep:
         self, pool: Pool, pending: Sequence[Point], saved: SavedRows, progress: Progress | None
     ) -> _Bounds:
         """Return the bound of each graph. This is done once per graph, because it can take longer than many runs."""
-        known = (row for row in saved.rows.values() if row.topology and row.tolerated is not None)
+        known = (row for row in saved.rows.values() if row.topology != NO_GRAPH and row.tolerated is not None)
         bounds: _Bounds = {(row.topology, row.processes): row.tolerated for row in known}
-        examples = {(point.topology, point.processes): point for point in pending if point.topology}
+        examples = {(point.topology, point.processes): point for point in pending if point.topology != NO_GRAPH}
         unknown = [point for graph, point in examples.items() if graph not in bounds]
         countdown = Countdown(progress if unknown else None, "proving the graphs' bounds", 0, len(unknown))
         for point, result in run_all(pool, unknown, lambda point: partial(prove_bound, self._grid.job(point))):
@@ -194,7 +198,7 @@ class Sweep:
                 row, replay = result()
             except Exception as error:
                 row, replay = failure_row(grid.job(point), error), None
-            if point.topology:
+            if point.topology != NO_GRAPH:
                 row = msgspec.structs.replace(row, tolerated=bounds[point.topology, point.processes])
             saved.add(row, replay)
             countdown.advance()
@@ -204,13 +208,18 @@ class Sweep:
 
         rows = saved.sort()
         if progress is not None:
-            progress("drawing the figures", len(rows), len(rows))
+            progress("drawing the figures", 0, 1)
         page, figures = write_report(folder, rows)
         verdicts = Counter(row.verdict for row in rows)
-        reasons = {row.verdict: row.reason for row in reversed(rows)}
-        problems = {verdict: reasons[verdict] for verdict in PROBLEMS if verdict in verdicts}
+        first = {row.verdict: row for row in reversed(rows)}
+        problems = {verdict: _describe_problem(first[verdict], folder) for verdict in PROBLEMS if verdict in verdicts}
         paths = [*map(str, figures)]
         return SweepResult(str(folder / RESULTS), str(page), paths, len(rows), new_runs, dict(verdicts), problems)
+
+
+def _describe_problem(row: Row, folder: Path) -> str:
+    replay = f"; see it with: rayrdma replay {shlex.quote(str(folder / row.replay))} --trace" if row.replay else ""
+    return f"{row.point}: {row.reason}{replay}"
 
 
 def _measure_live(job: Job) -> Measured:
@@ -230,8 +239,8 @@ def _noting_saved_rows(saved: SavedRows, grid: Grid) -> Iterator[None]:
 def _as_list(name: str, values: Any) -> list[Any]:
     if isinstance(values, str | bytes) or not isinstance(values, Iterable):
         raise UsageError(f"{name}={values!r} is invalid; pass a list")
-    if isinstance(values, range) and len(values) > MAX_POINTS:  # the list alone could exhaust the memory
-        raise UsageError(f"{name} has {len(values):,} values, and a sweep's limit is {MAX_POINTS:,} points; use fewer")
+    if isinstance(values, range) and values[MAX_POINTS:]:  # the list alone could exhaust the memory
+        raise UsageError(f"{name} has too many values, because a sweep's limit is {MAX_POINTS:,} points; use fewer")
     return [*values]
 
 

@@ -7,21 +7,40 @@ the number of seeds in a script that defines both the protocol and the sweep.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from functools import partial
+from importlib import import_module
+from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
+from rayrdma.model.errors import UsageError
 from rayrdma.model.protocol import Protocol
 from rayrdma.replication.carry_over.class_version import meaning
+from rayrdma.replication.carry_over.used_names import Start, uses_after
 from rayrdma.replication.coroutines.frames.definitions import is_library
 from rayrdma.replication.serde.definitions import decompose_definition, defined_attributes
 from rayrdma.replication.serde.digest import digest
+
+_SOURCES: dict[str, tuple[object, bytes]] = {}
+"""The spec and the source of each of the user's modules, as a sweep in this process first saw them."""
 
 
 def digest_protocol(protocol: type[Protocol]) -> int:
     """Return a hash of a protocol's class, and of the classes, functions and values that it uses, except libraries."""
     return digest(protocol, partial(_decompose, partial(_is_protocol_code, protocol)))
+
+
+def check_files_unchanged(modules: Iterable[ModuleType]) -> None:
+    """Raise UsageError if a module's file has changed since an earlier call, because Python still runs the old code."""
+    for module in modules:
+        if module.__name__ != "__main__" and (file := Path(getattr(module, "__file__", None) or "")).is_file():
+            content = file.read_bytes()
+            spec, loaded = _SOURCES.get(module.__name__, (None, content))
+            if spec is module.__spec__ and loaded != content:  # a reload gives the module another spec
+                raise UsageError(f"{file} has changed since this process loaded it; restart Python to run the new code")
+            _SOURCES[module.__name__] = module.__spec__, content
 
 
 def _decompose(is_opened: Callable[[Any], bool], part: Any) -> tuple[str, Any]:
@@ -32,12 +51,27 @@ def _decompose(is_opened: Callable[[Any], bool], part: Any) -> tuple[str, Any]:
         attributes = {name: value for name, value in defined_attributes(part).items() if name != "__msgspec_cache__"}
         defaults = [getattr(each, "factory", each) for each in getattr(part, "__struct_defaults__", ())]
         return "class", [part.__qualname__, part.__bases__, attributes, defaults]
-    if callable(part) and not isinstance(part, type | FunctionType) and "__wrapped__" in getattr(part, "__dict__", ()):
+    if isinstance(part, FunctionType) and is_opened(part):
+        label, content = decompose_definition(part, is_opened)
+        return label, [*content, *_imported_modules(part)]
+    is_library_object = not isinstance(part, type | FunctionType) and not is_opened(type(part))
+    if is_library_object and callable(part) and "__wrapped__" in getattr(part, "__dict__", ()):
         return "wrapper", [part.__wrapped__]  # such as a cached function, which is otherwise only a name
     try:
         return decompose_definition(part, is_opened)
     except TypeError:  # it cannot be pickled, such as the encoder that a built-in protocol uses
         return "opaque", [type(part)]
+
+
+def _imported_modules(function: FunctionType) -> Iterator[ModuleType]:
+    """Yield the modules that a function imports when it runs, which are not among its globals."""
+    for use in uses_after(function.__code__):
+        if use.start is Start.MODULE:
+            # In ``from a import b``, b may be a module too. If an import fails, the run reports that.
+            with suppress(Exception):
+                package = function.__globals__.get("__package__")
+                yield import_module(use.name, package)
+                yield import_module(".".join([use.name.rstrip("."), *use.attributes]), package)
 
 
 def _is_protocol_code(protocol: type[Protocol], part: type | FunctionType | ModuleType) -> bool:

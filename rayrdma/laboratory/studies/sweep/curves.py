@@ -55,10 +55,10 @@ def crashed_share(row: Row) -> float:
     return (row.crashed or 0) / row.processes
 
 
-def deciding_shares(rows: Iterable[Row]) -> list[Estimate]:
-    """Return the share of the runs that decided, for each fraction that crashed."""
+def deciding_shares(rows: Iterable[Row], x_of: Callable[[Row], float] = crashed_share) -> list[Estimate]:
+    """Return the share of the runs that decided, for each x."""
     estimates = []
-    for x, runs in sorted(group(rows, crashed_share).items()):
+    for x, runs in sorted(group(rows, x_of).items()):
         # Two fractions can round to the same crashes. Their runs with one seed are then the same run, and count once.
         verdicts = [*{run.seed: run.verdict for run in runs}.values()]
         decided = sum(verdict in SUCCESSES for verdict in verdicts)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import textwrap
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from operator import attrgetter
 from typing import Any, NamedTuple
@@ -11,15 +12,15 @@ from typing import Any, NamedTuple
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
-from matplotlib.ticker import EngFormatter, FixedLocator, FuncFormatter, LogLocator, MaxNLocator, PercentFormatter
-from matplotlib.transforms import ScaledTranslation
+from matplotlib.transforms import ScaledTranslation, Transform
 
-from rayrdma.laboratory.results.figures import QUIET, RULE, STYLE
+from rayrdma.laboratory.results.figures import QUIET, STYLE
 from rayrdma.laboratory.results.quantities import format_count
 
+from .axes import scale_crashes, scale_shares, scale_sizes, scale_values
 from .curves import Estimate, Series, crashed_share, deciding_shares, group, medians, series_of
 from .grid import ARRAY, LIVE, SIMULATED
-from .rows import ERROR, SUCCESSES, TIMEOUT, Row
+from .rows import NO_GRAPH, PROBLEMS, SUCCESSES, Row, describe_series
 
 PRINT_STYLE: Any = STYLE | {
     "font.size": 8,
@@ -44,12 +45,11 @@ DASHES = "-", "--", ":", "-."
 PAGE_WIDTH_IN, SINGLE_WIDTH_IN = 7.0, 4.6
 LINE_HEIGHT_IN = 0.14
 CHARACTERS_PER_IN = 16
-MAX_COLUMNS = 3
+MAX_TITLE_CHARACTERS = 28
+MAX_COLUMNS = 4
 MAX_PANELS = 12
 """A figure shows at most this many sizes or fractions, evenly spread over those of the sweep."""
 MAX_COST_ROWS = 3
-MIN_LOG_RATIO = 10
-"""An axis is logarithmic if its values span this factor."""
 COSTS = {
     "messages": "Messages",
     "message_bytes": "Bytes in messages",
@@ -65,7 +65,9 @@ COST_PANELS = {
 }
 ENGINE_NAMES = {SIMULATED: "in the simulator", LIVE: "live on Ray", ARRAY: "in the array engine"}
 CRASH_NAMES = {"random": "random crashes", "worst": "the worst crashes found"}
-MEDIANS = "Medians of the runs that decided; bars from the 10th to the 90th percentile."
+GRAPH_BOUND = "the graph's proven bound, up to which any survivors reach a majority of the memories"
+CLAIMED_BOUND = "the tolerance that a protocol without a graph claims"
+MEDIANS = "Medians of the runs that decided; bars from the 10th to the 90th percentile. No marker: no run decided."
 
 
 class Drawn(NamedTuple):
@@ -85,6 +87,10 @@ class Artist:
         self._series = [*dict.fromkeys(map(series_of, rows))]
         self._protocols = [*dict.fromkeys(each.protocol for each in self._series)]
         self._topologies = [*dict.fromkeys(each.topology for each in self._series)]
+        self._compares_graphs = len(self._protocols) == 1 and NO_GRAPH not in self._topologies
+        # If both vary, colours tell the topologies apart, and dashes the protocols.
+        graphs = len({*self._topologies} - {NO_GRAPH})
+        self._is_crossed = 1 < len(self._protocols) <= len(DASHES) and 1 < graphs < len(COLOURS)
         # With one size there is nothing to draw against n, so time and costs are drawn against the crashes.
         self._by_size = len({row.processes for row in rows}) > 1
 
@@ -99,37 +105,62 @@ class Artist:
                 yield Drawn(column.replace("_", "-"), title, self._cost(column, title))
 
     def _deciding(self) -> Figure:
-        panels = _spread(group(self._rows, attrgetter("processes")), MAX_PANELS)
-        note = "Bars: 95% Wilson intervals. Triangles and dotted lines: the most crashes that are proven tolerable."
-        if failed := sum(row.verdict in (ERROR, TIMEOUT) for row in self._rows):
-            note += f" {format_count(failed, 'run')} failed or timed out, counted as undecided."
-        figure, grid = self._wrapped_panels(len(panels), note, "Processes that crashed", "Runs that decide")
+        """Draw the share against the crashes, with a panel per size. With one fraction, draw it against n."""
+        note = "Bars: 95% Wilson intervals."
+        if others := Counter(row.verdict for row in self._rows if row.verdict in PROBLEMS):
+            counts = ", ".join(f"{count} {verdict}" for verdict, count in others.items())
+            note += f" Counted as undecided, besides the blocked runs: {counts}."
+        if self._by_size and len({row.fraction for row in self._rows}) == 1:
+            figure, (axes,) = self._wrapped_panels(1, note, self._x_label(), "Runs that decide")
+            axes.set_title(_describe_fraction(self._rows))
+            self._scale_x(axes)
+            scale_shares(axes)
+            for series, runs in group(self._rows, series_of).items():
+                self._plot(axes, series, deciding_shares(runs, attrgetter("processes")), self._series)
+            return figure
+        kinds = dict.fromkeys(CLAIMED_BOUND if each == NO_GRAPH else GRAPH_BOUND for each in self._topologies)
+        note += f" Triangles: {', or '.join(kinds)}."
+        panels, columns = self._deciding_panels()
+        figure, grid = self._wrapped_panels(len(panels), note, "Processes that crashed", "Runs that decide", columns)
         shown = [*map(crashed_share, self._rows)]
         shown += (row.tolerated / row.processes for row in self._rows if row.tolerated is not None)
-        for axes, (n, rows) in zip(grid, panels.items(), strict=True):
-            axes.set_title(f"n = {n:,}")
-            _scale_crashes(axes, shown)
-            axes.set_ylim(-0.04, 1.16)
-            axes.yaxis.set_major_locator(FixedLocator([0, 0.25, 0.5, 0.75, 1]))
-            axes.yaxis.set_major_formatter(PercentFormatter(1))
-            axes.spines["left"].set_bounds(-0.04, 1)
-            axes.grid(axis="y", color=RULE)
-            bounds: list[tuple[float, str]] = []
-            for series, runs in group(rows, series_of).items():
-                self._plot(axes, series, deciding_shares(runs))
-                if (tolerated := next((run.tolerated for run in runs if run.tolerated is not None), None)) is not None:
-                    self._mark_bound(axes, series, tolerated / n, bounds)
+        for axes, (title, rows) in zip(grid, panels.items(), strict=True):
+            axes.set_title(title)
+            scale_crashes(axes, shown)
+            scale_shares(axes)
+            self._plot_shares(axes, rows)
         return figure
 
-    def _mark_bound(self, axes: Axes, series: Series, bound: float, earlier: list[tuple[float, str]]) -> None:
-        """Draw a bound. Triangles that would hide each other are stacked."""
-        colour = self._style(series)["color"]
-        if (bound, colour) in earlier:  # another protocol on the same graph
-            return
-        height = 1.06 + 0.04 * (sum(abs(bound - other) < 0.02 for other, _ in earlier) % 3)
-        earlier.append((bound, colour))
-        axes.plot([bound, bound], [-0.04, height], color=colour, ls=(0, (1, 2)), lw=0.7, zorder=1.5)
-        axes.plot([bound], [height], color=colour, marker="v", ms=4, mew=0, clip_on=False)
+    def _deciding_panels(self) -> tuple[dict[str, list[Row]], int | None]:
+        """Return the rows of each panel by its title, and the number of columns if that is fixed.
+
+        Protocols on one graph often have the same curve, so each gets its own panels if there are several graphs.
+        """
+        sizes = _spread(group(self._rows, attrgetter("processes")), MAX_COLUMNS if self._is_crossed else MAX_PANELS)
+        if not self._is_crossed:
+            return {f"n = {n:,}": rows for n, rows in sizes.items()}, None
+        panels = {
+            f"{textwrap.fill(protocol, MAX_TITLE_CHARACTERS)}\nn = {n:,}": [
+                row for row in rows if row.protocol == protocol
+            ]
+            for protocol in self._protocols
+            for n, rows in sizes.items()
+        }
+        return panels, len(sizes) if self._by_size else None
+
+    def _plot_shares(self, axes: Axes, rows: Sequence[Row]) -> None:
+        """Draw each series with its bound. Triangles that would hide each other are stacked."""
+        by_series = group(rows, series_of)
+        bounds: list[float] = []
+        for series, runs in by_series.items():
+            self._plot(axes, series, deciding_shares(runs, crashed_share), [*by_series])
+            bound = next((run.tolerated / run.processes for run in runs if run.tolerated is not None), None)
+            if bound is not None:
+                style = {"color": self._style(series)["color"], "transform": _offset(axes, series, [*by_series])}
+                height = 1.06 + 0.04 * (sum(abs(bound - other) < 0.01 for other in bounds) % 3)
+                bounds.append(bound)
+                axes.plot([bound, bound], [-0.04, height], ls=(0, (1, 2)), lw=0.6, zorder=1.5, **style)
+                axes.plot([bound], [height], marker="v", ms=4, mew=0, clip_on=False, **style)
 
     def _time(self, column: str) -> Figure:
         panels = self._slices(MAX_PANELS)
@@ -139,7 +170,7 @@ class Artist:
         for axes, (title, rows) in zip(grid, panels.items(), strict=True):
             axes.set_title(title)
             values += self._plot_medians(axes, rows, column)
-        _scale_y(grid[0], values, "s" if column == "seconds" else "")
+        scale_values(grid[0], values, "s" if column == "seconds" else "")
         return figure
 
     def _cost(self, column: str, title: str) -> Figure:
@@ -159,7 +190,7 @@ class Artist:
         for axes, heading in zip(grid[0], COST_PANELS.values(), strict=True):
             axes.set_title(heading)
         for pair in range(2):
-            _scale_y(grid[0][2 * pair], values[pair], "B" if column == "message_bytes" else "")
+            scale_values(grid[0][2 * pair], values[pair], "B" if column == "message_bytes" else "")
         return figure
 
     def _slices(self, limit: int) -> dict[str, list[Row]]:
@@ -167,7 +198,7 @@ class Artist:
         if not self._by_size:
             return {f"n = {self._rows[0].processes:,}": self._decided}
         slices = _spread(group(self._decided, attrgetter("fraction")), limit)
-        return {f"{100 * fraction:g}% crashed": rows for fraction, rows in slices.items()}
+        return {_describe_fraction(rows): rows for rows in slices.values()}
 
     def _x_label(self) -> str:
         return "Processes, n" if self._by_size else "Processes that crashed"
@@ -178,61 +209,54 @@ class Artist:
         values = []
         for series, runs in group(rows, series_of).items():
             estimates = medians(runs, attrgetter("processes") if self._by_size else crashed_share, column)
-            self._plot(axes, series, estimates)
+            self._plot(axes, series, estimates, self._series)
             values += [end for each in estimates for end in (each.low, each.high)]
         return values
 
     def _scale_x(self, axes: Axes) -> None:
         if not self._by_size:
-            return _scale_crashes(axes, [*map(crashed_share, self._decided)])
-        sizes = sorted({row.processes for row in self._rows})
-        is_log = sizes[-1] >= MIN_LOG_RATIO * sizes[0]
-        place = math.log if is_log else float
-        span = place(sizes[-1]) - place(sizes[0])
-        ticks = sizes[:1]
-        for size in sizes:
-            if place(size) - place(ticks[-1]) > span / 4.5:  # closer labels would overlap
-                ticks.append(size)
-        limits = place(sizes[0]) - span / 10, place(sizes[-1]) + span / 10
-        axes.set_xscale("log" if is_log else "linear")
-        axes.set_xlim(*(map(math.exp, limits) if is_log else limits))
-        axes.xaxis.set_major_locator(FixedLocator(ticks))
-        axes.xaxis.set_major_formatter(FuncFormatter(lambda n, _: f"{n:,.0f}" if n < 10_000 else f"{n / 1000:g}k"))
-        axes.minorticks_off()
+            return scale_crashes(axes, [*map(crashed_share, self._decided)])
+        scale_sizes(axes, sorted({row.processes for row in self._rows}))
 
-    def _plot(self, axes: Axes, series: Series, estimates: Sequence[Estimate]) -> None:
+    def _plot(self, axes: Axes, series: Series, estimates: Sequence[Estimate], among: Sequence[Series]) -> None:
         if not estimates:
             return
         x, value, low, high = zip(*estimates, strict=True)
         style = self._style(series)
-        # Equal curves would hide each other, so each is shifted by up to a marker's width.
-        count = len(self._series)
-        shift_pt = (self._series.index(series) - (count - 1) / 2) * min(1.5, 7 / count)
-        shifted = axes.transData + ScaledTranslation(shift_pt / 72, 0, axes.figure.dpi_scale_trans)
-        axes.vlines(x, low, high, color=style["color"], lw=0.7, alpha=0.55, transform=shifted)
-        axes.plot(x, value, transform=shifted, **style)
+        offset = _offset(axes, series, among)
+        axes.vlines(x, low, high, color=style["color"], lw=0.9, alpha=0.55, transform=offset)
+        axes.plot(x, value, transform=offset, **style)
 
     def _style(self, series: Series) -> dict[str, Any]:
-        """Return a series' style. If both vary, colours tell the topologies apart, and dashes the protocols."""
-        protocol, topology = self._protocols.index(series.protocol), self._topologies.index(series.topology)
-        number = self._series.index(series)
-        fits = 1 < len(self._protocols) <= len(DASHES) and 1 < len(self._topologies) <= len(COLOURS)
-        dash, colour = (protocol, topology) if fits else divmod(number, len(COLOURS))
-        marker = MARKERS[(topology if fits else number) % len(MARKERS)]
+        """Return a series' line and marker."""
+        if self._is_crossed:
+            dash = self._protocols.index(series.protocol)
+            number = colour = self._topologies.index(series.topology)
+        else:
+            number = self._series.index(series)
+            dash, colour = divmod(number, len(COLOURS))
+        marker = MARKERS[number % len(MARKERS)]
         style = {"color": COLOURS[colour], "ls": DASHES[dash % len(DASHES)], "marker": marker, "ms": 3.6, "lw": 1.1}
         return style | {"mew": 0.7, "mfc": "white" if dash % 2 else COLOURS[colour]}
 
-    def _label(self, series: Series) -> str:
-        if len(self._protocols) == 1 and series.topology:
-            return series.topology
-        return f"{series.protocol} on {series.topology}" if series.topology else series.protocol
+    def _legend_entries(self) -> list[tuple[str, dict[str, Any]]]:
+        """Return the label and the style of each entry."""
+        if not self._is_crossed:
+            labels = (each.topology if self._compares_graphs else describe_series(*each) for each in self._series)
+            return [*zip(labels, map(self._style, self._series), strict=True)]
+        first_protocol, first_topology = self._series[0]
+        grey = {"color": QUIET, "marker": ""}
+        protocols = [(each, self._style(Series(each, first_topology)) | grey) for each in self._protocols]
+        return [*((each, self._style(Series(first_protocol, each))) for each in self._topologies), *protocols]
 
-    def _wrapped_panels(self, count: int, note: str, x_label: str, y_label: str) -> tuple[Figure, list[Axes]]:
+    def _wrapped_panels(
+        self, count: int, note: str, x_label: str, y_label: str, columns: int | None = None
+    ) -> tuple[Figure, list[Axes]]:
         """Return a figure whose panels share their scales, and fill its rows from the left."""
-        columns = 2 if count == 4 else min(count, MAX_COLUMNS)
+        columns = columns or {1: 1, 2: 2, 4: 2, 7: 4, 8: 4, 10: 4, 11: 4}.get(count, 3)  # the fewest empty places
         lines = math.ceil(count / columns)
         is_narrow = count == 1 and len(self._series) <= 6
-        height = 0.4 + lines * (2.0 if count > 1 else 2.5 if is_narrow else 3.0)
+        height = 0.4 + lines * ((2.0 if lines == 1 else 1.7) if count > 1 else 2.5 if is_narrow else 3.0)
         figure, area = self._canvas(SINGLE_WIDTH_IN if is_narrow else PAGE_WIDTH_IN, height, note)
         grid = [*area.subplots(lines, columns, sharex=True, sharey=True, squeeze=False).flat]
         for position in range(count, len(grid)):
@@ -246,7 +270,8 @@ class Artist:
     def _canvas(self, width: float, height: float, note: str) -> tuple[Figure, Any]:
         """Return a figure with its legend and its note at the bottom, and the area for its panels."""
         characters = int(width * CHARACTERS_PER_IN)
-        labels = [textwrap.fill(self._label(series), characters - 10) for series in self._series]
+        entries = self._legend_entries()
+        labels = [textwrap.fill(label, characters - 10) for label, _ in entries]
         fits_one_line = sum(len(label) + 8 for label in labels) <= characters
         columns = len(labels) if fits_one_line else max(1, characters // (max(map(len, labels)) + 8))
         legend_in = LINE_HEIGHT_IN * (math.ceil(len(labels) / columns) + "".join(labels).count("\n")) + 0.08
@@ -255,7 +280,7 @@ class Artist:
         below_in = legend_in + 0.8 * LINE_HEIGHT_IN * len(text) + 0.06
         figure = Figure(figsize=(width, height + below_in))
         area, below = figure.subfigures(2, 1, squeeze=False, height_ratios=[height, below_in], hspace=0).flat
-        handles = [Line2D([], [], **self._style(series)) for series in self._series]
+        handles = [Line2D([], [], **style) for _, style in entries]
         # Older Matplotlib hides a label that starts with an underscore.
         labels = [f" {label}" if label.startswith("_") else label for label in labels]
         legend = below.legend(
@@ -271,7 +296,7 @@ class Artist:
         schedule = f" ({row.schedule} schedule)" if row.engine == SIMULATED else ""
         crashes = f", with {CRASH_NAMES[row.crash]}" if any(each.fraction for each in self._rows) else ""
         runs = format_count(1 + max(each.seed for each in self._rows), "run")
-        subject = f"{row.protocol}, measured" if len(self._protocols) == 1 and row.topology else "Measured"
+        subject = f"{row.protocol}, measured" if self._compares_graphs else "Measured"
         return f"{subject} {ENGINE_NAMES[row.engine]}{schedule}{crashes}; {runs} per point."
 
 
@@ -283,31 +308,13 @@ def _spread(groups: Mapping[Any, list[Row]], limit: int) -> dict[Any, list[Row]]
     return {key: groups[key] for key in keys}
 
 
-def _scale_crashes(axes: Axes, shares: Sequence[float]) -> None:
-    """Make the x axis span some fractions of the processes."""
-    low, high = min(shares), max(shares)
-    margin = max(0.06 * (high - low), 0.02)
-    axes.set_xlim(low - margin, high + margin)
-    ticks = MaxNLocator(5, steps=[1, 2, 5, 10]).tick_values(low - margin, high + margin)
-    axes.xaxis.set_major_locator(FixedLocator([tick for tick in ticks if -1e-9 < tick < 1 + 1e-9]))
-    axes.xaxis.set_major_formatter(PercentFormatter(1, decimals=0))
+def _offset(axes: Axes, series: Series, among: Sequence[Series]) -> Transform:
+    """Return a transform that moves a series by up to a marker's width, so that equal curves stay visible."""
+    offset_pt = (among.index(series) - (len(among) - 1) / 2) * min(1.5, 7 / len(among))
+    return axes.transData + ScaledTranslation(offset_pt / 72, 0, axes.figure.dpi_scale_trans)
 
 
-def _scale_y(axes: Axes, values: Sequence[float], unit: str) -> None:
-    """Set the scale of a panel, and so of all that share it. It is logarithmic if the values differ widely."""
-    positive = [value for value in values if value > 0] or [1]
-    low, high = min(positive), max(positive)
-    if high < MIN_LOG_RATIO * low:
-        axes.set_ylim(-0.04 * high, 1.1 * high)
-        axes.yaxis.set_major_locator(MaxNLocator(4, integer=unit != "s", steps=[1, 2, 5, 10]))
-    elif len(positive) < len(values):  # a logarithmic axis would hide the zeros
-        axes.set_yscale("symlog", linthresh=10 ** math.floor(math.log10(low)), linscale=0.5)
-        axes.set_ylim(-0.3 * 10 ** math.floor(math.log10(low)), 1.6 * high)
-    else:
-        axes.set_yscale("log")
-        axes.set_ylim(low / 1.6, 1.6 * high)
-        axes.yaxis.set_major_locator(LogLocator(subs=(1, 3) if high < 300 * low else (1,), numticks=8))
-    axes.yaxis.set_major_formatter(EngFormatter(unit, sep=" " if unit else ""))
-    for shared in axes.get_shared_y_axes().get_siblings(axes):
-        shared.minorticks_off()
-        shared.grid(axis="y", color=RULE)
+def _describe_fraction(rows: Sequence[Row]) -> str:
+    """Return the title of some rows that have one fraction."""
+    is_exact = all(math.isclose(crashed_share(row), row.fraction) for row in rows)
+    return f"{'' if is_exact else '≈ '}{100 * rows[0].fraction:g}% crashed"

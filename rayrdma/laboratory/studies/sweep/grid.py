@@ -5,12 +5,14 @@ from __future__ import annotations
 import hashlib
 import math
 import shlex
+import textwrap
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from numbers import Real
 from typing import Any
 
-from rayrdma.actors.laboratory.by_value import dump
+from rayrdma.actors.laboratory.by_value import dump, own_modules
+from rayrdma.clusters.generators import MAX_GRAPH_PROCESSES
 from rayrdma.laboratory.inputs.event_limit import check_event_limit
 from rayrdma.laboratory.inputs.reference import check_protocol, reference_to, resolve
 from rayrdma.laboratory.inputs.scenario import SCHEDULES, TRANSPORTS, check_choice
@@ -21,13 +23,14 @@ from rayrdma.protocols.hybrid_ben_or import HybridBenOr, HybridBenOrCommonCoin
 from rayrdma.protocols.mm_paxos import MMPaxos
 from rayrdma.version import VERSION
 
-from .code_digest import digest_protocol
-from .rows import Point, Row
+from .code_digest import check_files_unchanged, digest_protocol
+from .rows import NO_GRAPH, Point, Row, describe_series
 from .topologies import GRAPH_SEED, Family, format_option
 
 SIMULATED, LIVE, ARRAY = ENGINES = "sim", "ray", "array"
 MAX_POINTS = 1_000_000
 """The rows of a sweep stay in memory, at about a kilobyte each."""
+MAX_REASON_CHARACTERS = 1000
 DEFAULT_TIMEOUTS_S = {SIMULATED: 600.0, ARRAY: 600.0, LIVE: 60.0}
 """A blocked live point waits for the whole limit. The other engines prove that a run is blocked, and end at once."""
 ARRAY_COINS: dict[type[Protocol], str] = {HybridBenOr: LOCAL, HybridBenOrCommonCoin: COMMON, MMPaxos: COMMON}
@@ -47,7 +50,6 @@ class Settings:
     max_events: int | None
 
     def __post_init__(self) -> None:
-        check_choice("engine", self.engine, ENGINES)
         check_choice("choice of crashes", self.crash, ("random", "worst"))
         check_choice("schedule", self.schedule, SCHEDULES)
         check_choice("transport", self.transport, TRANSPORTS)
@@ -60,6 +62,8 @@ class Settings:
         # A row records these, and must not claim a setting that had no effect.
         if self.schedule != "constant" and self.engine != SIMULATED:
             raise UsageError("only the simulator has schedules; omit --schedule, or use --engine sim")
+        if self.max_events is not None and self.engine == ARRAY:
+            raise UsageError("the array engine has no events; omit --max-events")
         if self.transport != "auto" and self.engine != LIVE:
             raise UsageError("only live points have a transport; omit --transport, or use --engine ray")
 
@@ -69,7 +73,8 @@ class SweptProtocol:
     """One protocol of a sweep, in a form that a worker on any node can load.
 
     Attributes:
-        reference: the protocol as the user has named it, for the command that repeats a run.
+        reference: the protocol as the user has named it, for the command that repeats a run. It is empty for a user's
+            class object, whose file may not define the same class.
         replayed_as: its reference in a replay file.
         pickled: its class, for `by_value.load`.
         coin: its entry in `ARRAY_COINS`, or None.
@@ -92,9 +97,12 @@ class SweptProtocol:
         """
         protocol = resolve(named) if isinstance(named, str) else check_protocol(named)
         absolute = reference_to(protocol)
-        reference = named if isinstance(named, str) else absolute
-        replayed_as = reference if is_in_job_directory(absolute) else absolute
-        pickled, digest = dump(protocol, [protocol]), digest_protocol(protocol)
+        reference = named if isinstance(named, str) else absolute if absolute == protocol.name else ""
+        replayed_as = reference if reference and is_in_job_directory(absolute) else absolute
+        digest = digest_protocol(protocol)  # first, because it loads the modules that the protocol imports late
+        if isinstance(named, str):
+            check_files_unchanged(own_modules(protocol))
+        pickled = dump(protocol, [protocol])
         coin = ARRAY_COINS.get(protocol)
         return cls(protocol.name, reference, replayed_as, pickled, digest, protocol.needs_graph, coin)
 
@@ -126,15 +134,17 @@ class Job:
             **asdict(self.settings),
             **measured,
             verdict=verdict,
-            reason=" ".join(reason.split()),
+            reason=textwrap.shorten(reason[: 2 * MAX_REASON_CHARACTERS], MAX_REASON_CHARACTERS, placeholder=" ..."),
             command=self._command(),
             version=VERSION,
             digest=self.digest,
         )
 
     def _command(self) -> str:
-        """Return the command that repeats this run, or nothing if no graph has its size."""
+        """Return the command that repeats this run, or nothing if there is none."""
         point, settings = self.point, self.settings
+        if not self.protocol.reference:
+            return ""
         try:
             options = self._system_options()
         except UsageError:
@@ -192,7 +202,14 @@ class Grid:
             if settings.engine == ARRAY and protocol.coin is None:
                 offered = ", ".join(each.name for each in ARRAY_COINS)
                 raise UsageError(f"the array engine runs only {offered}; use --engine sim for {protocol.name}")
+            if settings.crash == "worst" and not protocol.needs_graph:
+                raise UsageError(
+                    f"the worst crashes depend on a graph, and {protocol.name} has none; use --crash random, or "
+                    "compare with messages alone through --topology none"
+                )
         self._sizes = sorted({require_integer(size, "a number of processes", 1) for size in sizes})
+        if self._sizes and self._sizes[-1] > MAX_GRAPH_PROCESSES:
+            raise UsageError(f"no engine runs {self._sizes[-1]:,} processes; use fewer")
         # The position of each (protocol, topology, size), which orders the rows.
         self._systems = {system: position for position, system in enumerate(self._list_systems())}
         self.size = len(self._systems) * len(self._fractions) * self._seeds
@@ -205,13 +222,15 @@ class Grid:
         own_sizes = sorted({family.fixed.n for family in self._families.values() if family.fixed is not None})
         count = 0
         for name, protocol in self._protocols.items():
-            for label, family in self._families.items() if protocol.needs_graph else [("", None)]:
+            for label, family in self._families.items() if protocol.needs_graph else [(NO_GRAPH, None)]:
                 if family is None:
                     sizes = self._sizes or own_sizes
                 else:
                     sizes = self._sizes if family.fixed is None else [family.fixed.n]
                 if not sizes:
-                    raise UsageError(f"{label or name} needs its numbers of processes, as in --processes 10,100")
+                    raise UsageError(
+                        f"{describe_series(name, label)} needs its numbers of processes, as in --processes 10,100"
+                    )
                 if (count := count + len(sizes)) > MAX_POINTS:  # even this list would be too long
                     raise UsageError(f"this sweep has more than the limit of {MAX_POINTS:,} points; use fewer values")
                 yield from ((name, label, size) for size in sizes)
@@ -241,15 +260,12 @@ def _by_name(protocols: Sequence[SweptProtocol]) -> Mapping[str, SweptProtocol]:
             raise UsageError(f"the name {protocol.name!r} does not fit into a table; use one line of printable text")
         earlier = named.setdefault(protocol.name, protocol)
         if earlier.digest != protocol.digest:
-            raise UsageError(
-                f"{earlier.reference} and {protocol.reference} are both named {protocol.name!r}; "
-                "give each class its own `name`"
-            )
+            raise UsageError(f"two protocols are both named {protocol.name!r}; give each class its own `name`")
     return named
 
 
 def _check_fraction(fraction: Any) -> float:
-    if not isinstance(fraction, Real) or not 0 <= float(fraction) < 1:
+    """Return a fraction with no more digits than a spreadsheet keeps."""
+    if not isinstance(fraction, Real) or not 0 <= round(float(fraction), 8) < 1:
         raise UsageError(f"a fraction that crashes must be 0 or more and less than 1, not {fraction!r}")
-    # Rounding removes the noise of 0.1 * 3, which a spreadsheet would not keep. Adding 0 turns -0.0 into 0.0.
-    return round(float(fraction), 12) + 0.0
+    return abs(round(float(fraction), 8))  # -0.0 is 0

@@ -3,23 +3,22 @@
 from __future__ import annotations
 
 import gc
-import tempfile
-from pathlib import Path
 from typing import Any, NamedTuple
 
 import msgspec
 
 from rayrdma.actors.laboratory.by_value import load
 from rayrdma.actors.laboratory.wiring import MAY_NEED_TIME, OWN_CODE
+from rayrdma.clusters.capacity import NotEnoughMemory
 from rayrdma.clusters.isolation import TimedOut
 from rayrdma.laboratory.costs import Costs
-from rayrdma.laboratory.experiment import Experiment, RunConfig, ScalingConfig
+from rayrdma.laboratory.experiment import Experiment, RunConfig, ScalingConfig, record_run
 from rayrdma.laboratory.faults.plan import CrashSet
 from rayrdma.laboratory.inputs.crash_sets import certified_survivors, crash_count
 from rayrdma.laboratory.inputs.scenario import check_size
-from rayrdma.laboratory.results.recording import REPLAY
-from rayrdma.laboratory.results.replay import load_replay
-from rayrdma.laboratory.results.result import BLOCKED, DECIDED, VIOLATED, Result
+from rayrdma.laboratory.results.recording import Recording
+from rayrdma.laboratory.results.replay import Replay
+from rayrdma.laboratory.results.result import BLOCKED, CUT_SHORT, DECIDED, UNKNOWN, VIOLATED, Result
 from rayrdma.laboratory.studies.scale.ballots import run_ballots
 from rayrdma.laboratory.studies.scale.run import ScaleConfig, run_scale
 from rayrdma.model.errors import EnvironmentProblem, NoSuchRegister, RayrdmaError, UsageError, ValueTooLarge
@@ -59,9 +58,10 @@ def measure(job: Job) -> Measured:
     try:
         if job.settings.engine == ARRAY:
             return Measured(_run_arrays(job))
-        row = _row(job, _experiment(job).run())
-        return Measured(row, _record_replay(job) if row.verdict == VIOLATED else None)
-    except Exception as error:
+        recording = record_run(_experiment(job))
+        row = _row(job, recording.result())
+        return Measured(row, _replay_file(job, recording) if row.verdict == VIOLATED else None)
+    except BaseException as error:  # no Ctrl-C reaches a worker, so even a KeyboardInterrupt is the protocol's own
         return Measured(failure_row(job, error))
 
 
@@ -86,11 +86,11 @@ def measure_live(job: Job) -> Measured:
     return Measured(_row(job, result))
 
 
-def failure_row(job: Job, error: Exception) -> Row:
+def failure_row(job: Job, error: BaseException) -> Row:
     """Return the row of a point that has raised an exception."""
     if isinstance(error, TimedOut):
         verdict, reason = TIMEOUT, f"still running after {job.settings.timeout:g} s; raise --timeout"
-    elif isinstance(error, EnvironmentProblem | MemoryError | OSError):
+    elif isinstance(error, EnvironmentProblem | NotEnoughMemory | MemoryError | OSError):
         verdict, reason = LOST, str(error) or "out of memory"
     elif isinstance(error, UsageError) and not isinstance(error, NoSuchRegister | ValueTooLarge):
         return job.row(INVALID, str(error))
@@ -106,7 +106,7 @@ def _checked_size(job: Job) -> int:
     return job.point.processes
 
 
-def _experiment(job: Job, storage: str | None = None) -> Experiment:
+def _experiment(job: Job) -> Experiment:
     point, settings = job.point, job.settings
     if job.family is None:
         scaling = ScalingConfig(point.processes, settings.memories)
@@ -118,7 +118,6 @@ def _experiment(job: Job, storage: str | None = None) -> Experiment:
         schedule=settings.schedule,
         seed=point.seed,
         timeout=settings.timeout,
-        storage=storage,
         max_events=settings.max_events,
     )
     faults = [CrashSet(settings.crash, point.fraction)] if point.fraction else []
@@ -133,13 +132,14 @@ def _row(job: Job, result: Result) -> Row:
         and (MAY_NEED_TIME in result.reason or OWN_CODE in result.reason)
     ):
         verdict = TIMEOUT
+    reason = "the run reached its limit of events; raise --max-events" if result.reason == CUT_SHORT else result.reason
     tolerated = None
     if job.family is None:
         protocol: type[Protocol] = load(job.protocol.pickled)
-        tolerated = tolerated_failures(protocol, job.point.processes, result.memories).processes
+        tolerated = tolerated_failures(protocol, result.processes, result.memories).processes
     return job.row(
         verdict,
-        result.reason,
+        reason,
         crashed=len(result.faults),
         tolerated=tolerated,
         delays=result.first_decision_delays,
@@ -155,12 +155,8 @@ def _cost_columns(costs: Costs | None, prefix: str) -> dict[str, Any]:
     return {prefix + name: count for name, count in counts.items() if name != "uncounted"}
 
 
-def _record_replay(job: Job) -> bytes:
-    """Repeat a simulated run with a run folder, and return its replay file."""
-    with tempfile.TemporaryDirectory(prefix="rayrdma-") as storage:
-        folder = _experiment(job, storage).run().folder
-        assert folder is not None
-        replay = load_replay(Path(folder, REPLAY))
+def _replay_file(job: Job, recording: Recording) -> bytes:
+    replay = msgspec.json.decode(recording.replay_of_only_round(), type=Replay)
     # This worker has a copy of the class, which does not know its file.
     return msgspec.json.encode(msgspec.structs.replace(replay, protocol=job.protocol.replayed_as))
 
@@ -183,6 +179,9 @@ def _run_arrays(job: Job) -> Row:
         delays = ballots.delays if ballots.verdict == DECIDED else None
         return job.row(ballots.verdict, ballots.reason, crashed=crashed, delays=delays)
     result = run_scale(config)
+    if result.verdict == UNKNOWN:  # its own reason names options that only `rayrdma scale` has
+        why = f"no process decided in {result.rounds} rounds; with private coins that is usual, so use a common coin"
+        return job.row(UNKNOWN, why, crashed=crashed)
     if result.verdict != DECIDED:
         return job.row(result.verdict, result.reason, crashed=crashed)
     delays = DELAYS_PER_BEN_OR_ROUND * result.rounds

@@ -90,11 +90,9 @@ def _problems(rows: Sequence[Row]) -> Iterator[str]:
 
 
 def _describe_run(row: Row) -> str:
-    graph = f" on {row.topology}" if row.topology else ""
-    point = f"{row.protocol}{graph}, n = {row.processes:,}, fraction {row.fraction:g}, seed {row.seed}"
     replay = f' <a href="./{escape_text(row.replay)}">replay</a>' if row.replay else ""
     command = f"<code>{escape_text(row.command)}</code>"
-    return f"<li><b>{escape_text(point)}:</b> {escape_text(row.reason)}{replay}{command}</li>"
+    return f"<li><b>{escape_text(str(row.point))}:</b> {escape_text(row.reason)}{replay}{command}</li>"
 
 
 def _series_table(rows: Sequence[Row]) -> str:
@@ -104,7 +102,7 @@ def _series_table(rows: Sequence[Row]) -> str:
         ">n",
         ">runs",
         ">decided",
-        ">crashes proven tolerable",
+        ">bound",
         ">fewest crashes in an undecided run",
     )
     lines: list[Sequence[Cell] | str] = []
@@ -115,7 +113,7 @@ def _series_table(rows: Sequence[Row]) -> str:
         is_within_bound = fewest is not None and tolerated is not None and fewest <= tolerated
         numbers = n, len(runs), len(runs) - len(undecided), tolerated, fewest
         *cells, last = ("-" if number is None else f"{number:,}" for number in numbers)
-        lines.append([protocol, topology or "-", *cells, (last, not is_within_bound)])
+        lines.append([protocol, topology, *cells, (last, not is_within_bound)])
     note = (
         "On a graph, the bound is a number of crashes after which any survivors provably reach a majority of the "
         "memories. The graph may tolerate more. Without a graph, the bound is the protocol's own claim."

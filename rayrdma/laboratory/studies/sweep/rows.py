@@ -16,19 +16,30 @@ TIMEOUT = "timeout"
 """The point was still running at the time limit."""
 LOST = "lost"
 """A worker, an actor or a node failed. This says nothing about the point, so the next start runs it again."""
+NO_GRAPH = "no graph"
+"""The topology of a protocol that needs none. pandas would drop an empty cell's row from its groups."""
 SUCCESSES = DECIDED, DONE
 PROBLEMS = VIOLATED, LOST, ERROR, TIMEOUT, UNKNOWN, INVALID
 """The verdicts that need the user's attention, the most urgent first. A blocked run is an ordinary measurement."""
 
 
 class Point(NamedTuple):
-    """The coordinates of one run. ``topology`` is empty if the protocol needs no graph."""
+    """The coordinates of one run."""
 
     protocol: str
     topology: str
     processes: int
     fraction: float
     seed: int
+
+    def __str__(self) -> str:
+        system = describe_series(self.protocol, self.topology)
+        return f"{system} at {self.processes} processes, fraction {self.fraction} and seed {self.seed}"
+
+
+def describe_series(protocol: str, topology: str) -> str:
+    """Name a protocol together with its topology."""
+    return protocol if topology == NO_GRAPH else f"{protocol} on {topology}"
 
 
 class Row(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -38,7 +49,7 @@ class Row(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """
 
     protocol: str
-    topology: str = ""
+    topology: str
     processes: int
     fraction: float
     seed: int

@@ -10,10 +10,11 @@ import msgspec
 
 from rayrdma.laboratory.faults.listing import list_briefly
 from rayrdma.laboratory.results.quantities import format_count
-from rayrdma.laboratory.results.result import UNKNOWN
+from rayrdma.laboratory.results.result import BLOCKED, UNKNOWN
 from rayrdma.model.errors import UsageError
+from rayrdma.version import VERSION
 
-from .grid import Grid
+from .grid import LIVE, Grid
 from .rows import INVALID, LOST, TIMEOUT, Point, Row
 from .table import Table, write_file
 
@@ -45,6 +46,12 @@ class SavedRows:
                 self.rows.setdefault(row.point, row)
         if outdated:
             self._set_aside(outdated)
+        if versions := sorted({row.version for row in self.rows.values()} - {VERSION}):
+            warnings.warn(
+                f"{folder} has rows of rayrdma {' and '.join(versions)}, which {VERSION} keeps; "
+                "to measure all points with one version, choose another directory with --out",
+                stacklevel=1,
+            )
         if len(self.rows) < len(found) or not found:
             self._table.replace(self.rows.values())
 
@@ -64,10 +71,7 @@ class SavedRows:
         for name in DEFINING_SETTINGS:
             if (value := getattr(row, name)) != getattr(self._grid.settings, name):
                 return f"the default of --{name}" if value is None else f"--{name} {value}"
-        if row.point in self._grid:
-            return ""
-        graph = f" on {row.topology}" if row.topology else ""
-        return f"{row.protocol}{graph} at {row.processes} processes, fraction {row.fraction:g} and seed {row.seed}"
+        return "" if row.point in self._grid else str(row.point)
 
     def _is_current(self, row: Row) -> bool:
         return not self._foreign_part(row) and row.digest == self._grid.job(row.point).digest
@@ -75,6 +79,8 @@ class SavedRows:
     def _may_end_otherwise(self, row: Row) -> bool:
         settings = self._grid.settings
         has_other_limits = (row.timeout, row.max_events) != (settings.timeout, settings.max_events)
+        if row.engine == LIVE and row.verdict == BLOCKED:  # on Ray, that only means undecided at the timeout
+            return settings.timeout > row.timeout
         return row.verdict == LOST or (has_other_limits and row.verdict in (TIMEOUT, UNKNOWN))
 
     def _set_aside(self, rows: list[Row]) -> None:

@@ -90,6 +90,9 @@ class Table(Generic[R]):
         if not content:
             return []
         whole, _, torn = content.rpartition(b"\n")
+        if not whole and torn == ",".join(self._columns).encode():  # an editor has removed the only line break
+            self.replace([])
+            return []
         header, *lines = whole.removeprefix(b"\xef\xbb\xbf").split(b"\n")
         if header.replace(b'"', b"").rstrip(b"\r") != ",".join(self._columns).encode():
             raise UsageError(

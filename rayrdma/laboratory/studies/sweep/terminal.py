@@ -25,7 +25,7 @@ def show_sweep(console: Console, result: SweepResult) -> None:
 def _facts(result: SweepResult) -> Iterator[tuple[str, str]]:
     yield "verdicts", ", ".join(f"{count} {verdict}" for verdict, count in result.verdicts.items())
     for verdict, reason in result.problems.items():
-        example = "for example: " if result.verdicts[verdict] > 1 else ""
+        example = "for example, " if result.verdicts[verdict] > 1 else ""
         remedy = "; the same command runs the lost points again" if verdict == LOST else ""
         yield verdict, f"{example}{reason}{remedy}"
     yield "table", shlex.quote(result.table)

@@ -220,6 +220,9 @@ def _unfinished_points(storage: Path | str | None, *arguments: object) -> Iterat
         try:
             yield table
             table.path.unlink(missing_ok=True)
+        except KeyboardInterrupt as error:
+            error.add_note("the same command continues")
+            raise
         finally:
             if not table.path.exists():
                 shutil.rmtree(table.path.parent)

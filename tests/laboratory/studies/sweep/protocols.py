@@ -29,7 +29,7 @@ class Fails(Plain):
 
     async def propose(self, value):
         if self.process.n == 2:
-            raise KeyError("<script>alert(1)</script>\n=1+1")
+            raise KeyError("<script>alert(1)</script>\n=1+1" + " long" * 50_000)
         if self.process.n == 3:
             os._exit(3)
         self.process.decide(value if self.process.n == 4 else "v0")

@@ -11,6 +11,7 @@ from rayrdma.protocols import NAMED
 from tests.cli.command import environment
 
 HELPER = "def quorum(n):\n    return n // 2 + 1\n"
+LATE = "def pick():\n    return 11\n"
 SCRIPT = """
 import dataclasses, enum, functools
 import helper
@@ -42,6 +43,8 @@ class Mine(Protocol):
 
     async def propose(self, value):
         await self.process.sleep(pause() + helper.quorum(len(LIMITS)) + State(count=1).count)
+        from late import pick
+        await self.process.sleep(pick())
         self.process.send(0, Ask(Kind.ONE))
         self.process.decide("v0")
 
@@ -56,6 +59,7 @@ print(before)
 def digest(folder, old="", new="", hash_seed="0"):
     folder.mkdir()
     (folder / "helper.py").write_text(HELPER.replace(old, new))
+    (folder / "late.py").write_text(LATE.replace(old, new))
     (folder / "script.py").write_text(SCRIPT.replace(old, new))
     command = [sys.executable, folder / "script.py"]
     return subprocess.check_output(command, env=environment(PYTHONHASHSEED=hash_seed))
@@ -71,6 +75,7 @@ def original(tmp_path_factory):
     ("old", "new"),
     [
         ("// 2", "// 3"),
+        ("11", "12"),
         ("return 3", "return 4"),
         ('"c"', '"d"'),
         ("= 7", "= 8"),

@@ -19,7 +19,14 @@ SHARED = {"crash": "random", "schedule": "constant", "transport": "auto", "timeo
 
 
 def row(verdict="decided", n=10, crashed=0, seed=0, **more):
-    point = {"protocol": "paxos", "processes": n, "fraction": crashed / n, "seed": seed, "engine": "sim"}
+    point = {
+        "protocol": "paxos",
+        "topology": "no graph",
+        "processes": n,
+        "fraction": crashed / n,
+        "seed": seed,
+        "engine": "sim",
+    }
     return Row(**point | more, verdict=verdict, crashed=crashed, **SHARED)
 
 
@@ -53,6 +60,24 @@ def test_the_share_is_drawn_against_the_crashes_with_the_bound():
     curve, bound, _ = curves(axes)
     assert curve == [(0, 1), (0.6, 0.5)]
     assert {x for x, _ in bound} == {0.4}
+
+
+def test_with_one_fraction_the_share_is_drawn_against_n():
+    (axes,) = draw([row(), row("blocked", n=20)])["decided"].axes
+    assert curves(axes) == [[(10, 1), (20, 0)]]
+
+
+def test_several_protocols_on_several_graphs_get_their_own_panels():
+    points = [(name, graph, n) for name in "ab" for graph in "xy" for n in (10, 20)]
+    rows = [row(protocol=name, topology=graph, n=n, crashed=crashed) for name, graph, n in points for crashed in (0, 5)]
+    figure = draw(rows)["decided"]
+    assert [axes.get_title("left") for axes in figure.axes] == ["a\nn = 10", "a\nn = 20", "b\nn = 10", "b\nn = 20"]
+    assert [text.get_text() for text in figure.subfigs[1].legends[0].texts] == [*"xyab"]
+
+
+def test_the_figure_says_which_runs_did_not_end():
+    figure = draw([row("blocked"), row("unknown", seed=1), row("violated", seed=2)])["decided"]
+    assert "1 unknown, 1 violated" in figure.subfigs[1].texts[0].get_text().replace("\n", " ")
 
 
 def test_costs_are_the_medians_of_the_runs_that_decided():

@@ -4,6 +4,7 @@ import errno
 import os
 import shutil
 import signal
+import sys
 from pathlib import Path
 
 import pandas
@@ -70,7 +71,7 @@ def test_a_table_that_was_saved_again_still_holds(table, finished, save):
         (lambda text: text.replace(b"\n", b"\r"), "does not have the columns of a sweep"),
         (lambda text: text.decode().encode("utf-16"), "does not have the columns of a sweep"),
         (lambda text: b"a,b\n1,2", "does not have the columns of a sweep"),
-        (lambda text: text.replace(b"paxos,,5", b"paxos,,x", 1), "line 6 of .* is damaged"),
+        (lambda text: text.replace(b"graph,5", b"graph,x", 1), "line 6 of .* is damaged"),
     ],
 )
 def test_a_table_that_cannot_be_read_is_left_alone(table, damage, said):
@@ -121,6 +122,15 @@ def test_an_edited_graph_file_runs_again(tmp_path):
     with pytest.warns(UserWarning, match="graph file of mm-paxos has changed"):
         result = Sweep(["mm-paxos"], topologies=[graph]).run(tmp_path)
     assert (result.runs, result.new_runs, len(pandas.read_csv(tmp_path / "outdated.csv"))) == (1, 1, 1)
+
+
+def test_a_process_that_has_loaded_a_file_refuses_to_ignore_its_edit(tmp_path, monkeypatch):
+    monkeypatch.setattr("sys.path", sys.path[:])
+    file = Path(shutil.copy(Path(__file__).with_name("protocols.py"), tmp_path / "edited_later.py"))
+    sweep(f"{file}:Plain")
+    file.write_text(file.read_text().replace("v0", "v1"))
+    with pytest.raises(UsageError, match=r"edited_later\.py has changed since this process loaded it"):
+        sweep(f"{file}:Plain")
 
 
 @pytest.mark.slow

@@ -79,6 +79,7 @@ def test_a_point_that_fails_is_a_row_and_the_others_run(tmp_path):
 
     replay = table.replay["fails", 4]
     assert rayrdma.replay(tmp_path / replay).reason == table.reason["fails", 4]
+    assert f"rayrdma replay {tmp_path / replay}" in result.problems["violated"]
     page = Path(result.page).read_text()
     assert f'href="./{replay}"' in page
     assert "script" not in Page(page).tags
@@ -108,6 +109,10 @@ def test_a_name_stays_text(tmp_path):
         (["paxos"], {"topologies": ["ring"]}, "omit the topologies"),
         (["paxos"], {"engine": "array"}, "use --engine sim for paxos"),
         (["paxos"], {"engine": "ray", "schedule": "jitter"}, "only the simulator has schedules"),
+        (["paxos"], {"crash": "worst"}, "--topology none"),
+        ([BEN_OR], {"engine": "array", "max_events": 1}, "omit --max-events"),
+        ([BEN_OR], {"topologies": ["torus"], "processes": [10**30 + 57]}, "no engine runs"),
+        (["paxos"], {"fractions": [1 - 1e-13]}, "less than 1"),
         (["paxos"], {"timeout": 0}, "above 0"),
         ("paxos", {}, "pass a list"),
         ([], {}, "at least one protocol"),
