@@ -42,7 +42,7 @@ def dump(sent: object, classes: Collection[type[Protocol] | type[Behaviour]]) ->
     Raises:
         UsageError: a class uses something from its module that cannot be pickled.
     """
-    own = {module for each in classes for module in own_modules(each)}
+    own = {module for each in classes for module in _own_modules(each)}
     for module in own:
         cloudpickle.register_pickle_by_value(module)
     try:
@@ -64,7 +64,7 @@ def dump(sent: object, classes: Collection[type[Protocol] | type[Behaviour]]) ->
             cloudpickle.unregister_pickle_by_value(module)
 
 
-def own_modules(sent: type[Protocol] | type[Behaviour]) -> list[ModuleType]:
+def _own_modules(sent: type[Protocol] | type[Behaviour]) -> list[ModuleType]:
     """Return the modules to pickle by value: that of a user's class, and the loaded modules in the same directory.
 
     Other processes may be unable to import them.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import importlib
-import shlex
 import warnings
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
@@ -24,7 +23,7 @@ from rayrdma.model.protocol import Protocol
 from .grid import DEFAULT_TIMEOUTS_S, ENGINES, LIVE, MAX_POINTS, Grid, Job, Settings, SweptProtocol, is_in_job_directory
 from .measure import Measured, check_live, failure_row, measure, measure_live, prove_bound
 from .pools import CallersThread, Countdown, Pool, Progress, local_pool, run_all, widest_pool
-from .rows import ERROR, INVALID, LOST, NO_GRAPH, PROBLEMS, TIMEOUT, Point, Row
+from .rows import ERROR, INVALID, LOST, NO_GRAPH, PROBLEMS, TIMEOUT, Point
 from .saved import RESULTS, SavedRows
 from .table import locked_folder
 from .topologies import list_families
@@ -45,6 +44,7 @@ class SweepResult(msgspec.Struct, frozen=True):
         new_runs: how many of them were not in the folder before.
         verdicts: the number of rows with each verdict.
         problems: for each verdict other than ``decided``, ``done`` and ``blocked``, a description of its first row.
+        replay: the replay file of the first simulated violation, or None.
     """
 
     table: str
@@ -54,6 +54,7 @@ class SweepResult(msgspec.Struct, frozen=True):
     new_runs: int
     verdicts: dict[str, int]
     problems: dict[str, str]
+    replay: str | None = None
 
     @property
     def exit_code(self) -> int:
@@ -81,7 +82,7 @@ class Sweep:
         engine: ``sim``, ``ray`` for live runs, or ``array`` for the engine of ``rayrdma scale``.
         schedule, transport, max_events: as in `RunConfig`.
         memories: the number of memories, for the protocols without a graph.
-        timeout: the seconds that one run may take. If None, 60 on Ray, and otherwise 600.
+        timeout: the seconds that one point may take. If None, 60 on Ray, and otherwise 600.
         address: the address of a Ray cluster. If None, use the connected one or ``RAY_ADDRESS``, or else this host.
         jobs: how many points run at a time, unless they are live. If None, one per core of the host or cluster.
     Raises:
@@ -212,14 +213,14 @@ class Sweep:
         page, figures = write_report(folder, rows)
         verdicts = Counter(row.verdict for row in rows)
         first = {row.verdict: row for row in reversed(rows)}
-        problems = {verdict: _describe_problem(first[verdict], folder) for verdict in PROBLEMS if verdict in verdicts}
+        problems = {
+            verdict: f"{first[verdict].point}: {first[verdict].reason}" for verdict in PROBLEMS if verdict in verdicts
+        }
+        replay = next((str(folder / row.replay) for row in rows if row.replay), None)
         paths = [*map(str, figures)]
-        return SweepResult(str(folder / RESULTS), str(page), paths, len(rows), new_runs, dict(verdicts), problems)
-
-
-def _describe_problem(row: Row, folder: Path) -> str:
-    replay = f"; see it with: rayrdma replay {shlex.quote(str(folder / row.replay))} --trace" if row.replay else ""
-    return f"{row.point}: {row.reason}{replay}"
+        return SweepResult(
+            str(folder / RESULTS), str(page), paths, len(rows), new_runs, dict(verdicts), problems, replay
+        )
 
 
 def _measure_live(job: Job) -> Measured:

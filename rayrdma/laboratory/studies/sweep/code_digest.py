@@ -7,7 +7,7 @@ the number of seeds in a script that defines both the protocol and the sweep.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from importlib import import_module
@@ -23,24 +23,32 @@ from rayrdma.replication.coroutines.frames.definitions import is_library
 from rayrdma.replication.serde.definitions import decompose_definition, defined_attributes
 from rayrdma.replication.serde.digest import digest
 
-_SOURCES: dict[str, tuple[object, bytes]] = {}
-"""The spec and the source of each of the user's modules, as a sweep in this process first saw them."""
+_SOURCES: dict[str, bytes] = {}
+"""The content of each file of a protocol, as a sweep in this process first saw it."""
 
 
-def digest_protocol(protocol: type[Protocol]) -> int:
-    """Return a hash of a protocol's class, and of the classes, functions and values that it uses, except libraries."""
-    return digest(protocol, partial(_decompose, partial(_is_protocol_code, protocol)))
+def digest_protocol(protocol: type[Protocol], checks_files: bool = False) -> int:
+    """Return a hash of a protocol's class, and of the classes, functions and values that it uses, except libraries.
 
+    Raises:
+        UsageError: ``checks_files`` is set, and one of their files has changed since an earlier such call. Python
+            still runs the old code.
+    """
+    modules = set()
 
-def check_files_unchanged(modules: Iterable[ModuleType]) -> None:
-    """Raise UsageError if a module's file has changed since an earlier call, because Python still runs the old code."""
-    for module in modules:
-        if module.__name__ != "__main__" and (file := Path(getattr(module, "__file__", None) or "")).is_file():
+    def is_opened(part: type | FunctionType | ModuleType) -> bool:
+        name = part.__name__ if isinstance(part, ModuleType) else str(part.__module__)
+        if is_own := _is_protocol_code(protocol, name, isinstance(part, ModuleType)):
+            modules.add(name)
+        return is_own
+
+    result = digest(protocol, partial(_decompose, is_opened))
+    for name in sorted(modules - {"__main__"}) if checks_files else ():
+        if (file := Path(getattr(sys.modules.get(name), "__file__", None) or "")).is_file():
             content = file.read_bytes()
-            spec, loaded = _SOURCES.get(module.__name__, (None, content))
-            if spec is module.__spec__ and loaded != content:  # a reload gives the module another spec
+            if _SOURCES.setdefault(str(file), content) != content:
                 raise UsageError(f"{file} has changed since this process loaded it; restart Python to run the new code")
-            _SOURCES[module.__name__] = module.__spec__, content
+    return result
 
 
 def _decompose(is_opened: Callable[[Any], bool], part: Any) -> tuple[str, Any]:
@@ -74,11 +82,10 @@ def _imported_modules(function: FunctionType) -> Iterator[ModuleType]:
                 yield import_module(".".join([use.name.rstrip("."), *use.attributes]), package)
 
 
-def _is_protocol_code(protocol: type[Protocol], part: type | FunctionType | ModuleType) -> bool:
-    name = part.__name__ if isinstance(part, ModuleType) else str(part.__module__)
+def _is_protocol_code(protocol: type[Protocol], name: str, is_whole_module: bool) -> bool:
     package = name.partition(".")[0]
     if package == "rayrdma":
-        return name.startswith("rayrdma.protocols.") and not isinstance(part, ModuleType)
+        return name.startswith("rayrdma.protocols.") and not is_whole_module
     if package in sys.stdlib_module_names:
         return False
     return name not in sys.modules or not is_library(vars(sys.modules[name]), protocol)

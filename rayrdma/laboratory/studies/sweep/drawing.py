@@ -164,7 +164,7 @@ class Artist:
 
     def _time(self, column: str) -> Figure:
         panels = self._slices(MAX_PANELS)
-        label = f"{'Time' if column == 'seconds' else 'Delays'} to the first decision"
+        label = f"{'Time' if column == 'seconds' else 'Delays'} to the\nfirst decision"
         figure, grid = self._wrapped_panels(len(panels), MEDIANS, self._x_label(), label)
         values = []
         for axes, (title, rows) in zip(grid, panels.items(), strict=True):

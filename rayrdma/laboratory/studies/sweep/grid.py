@@ -5,13 +5,12 @@ from __future__ import annotations
 import hashlib
 import math
 import shlex
-import textwrap
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from numbers import Real
 from typing import Any
 
-from rayrdma.actors.laboratory.by_value import dump, own_modules
+from rayrdma.actors.laboratory.by_value import dump
 from rayrdma.clusters.generators import MAX_GRAPH_PROCESSES
 from rayrdma.laboratory.inputs.event_limit import check_event_limit
 from rayrdma.laboratory.inputs.reference import check_protocol, reference_to, resolve
@@ -23,7 +22,7 @@ from rayrdma.protocols.hybrid_ben_or import HybridBenOr, HybridBenOrCommonCoin
 from rayrdma.protocols.mm_paxos import MMPaxos
 from rayrdma.version import VERSION
 
-from .code_digest import check_files_unchanged, digest_protocol
+from .code_digest import digest_protocol
 from .rows import NO_GRAPH, Point, Row, describe_series
 from .topologies import GRAPH_SEED, Family, format_option
 
@@ -99,9 +98,8 @@ class SweptProtocol:
         absolute = reference_to(protocol)
         reference = named if isinstance(named, str) else absolute if absolute == protocol.name else ""
         replayed_as = reference if reference and is_in_job_directory(absolute) else absolute
-        digest = digest_protocol(protocol)  # first, because it loads the modules that the protocol imports late
-        if isinstance(named, str):
-            check_files_unchanged(own_modules(protocol))
+        # The digest comes first, because it loads the modules that the protocol imports late.
+        digest = digest_protocol(protocol, checks_files=isinstance(named, str))
         pickled = dump(protocol, [protocol])
         coin = ARRAY_COINS.get(protocol)
         return cls(protocol.name, reference, replayed_as, pickled, digest, protocol.needs_graph, coin)
@@ -129,12 +127,13 @@ class Job:
 
     def row(self, verdict: str, reason: str, **measured: Any) -> Row:
         """Return the row of this point."""
+        line = " ".join(reason.split())
         return Row(
             **self.point._asdict(),
             **asdict(self.settings),
             **measured,
             verdict=verdict,
-            reason=textwrap.shorten(reason[: 2 * MAX_REASON_CHARACTERS], MAX_REASON_CHARACTERS, placeholder=" ..."),
+            reason=line if len(line) <= MAX_REASON_CHARACTERS else f"{line[:MAX_REASON_CHARACTERS]}...",
             command=self._command(),
             version=VERSION,
             digest=self.digest,
@@ -267,5 +266,5 @@ def _by_name(protocols: Sequence[SweptProtocol]) -> Mapping[str, SweptProtocol]:
 def _check_fraction(fraction: Any) -> float:
     """Return a fraction with no more digits than a spreadsheet keeps."""
     if not isinstance(fraction, Real) or not 0 <= round(float(fraction), 8) < 1:
-        raise UsageError(f"a fraction that crashes must be 0 or more and less than 1, not {fraction!r}")
+        raise UsageError(f"a fraction that crashes must be 0 or more and, to 8 digits, less than 1, not {fraction!r}")
     return abs(round(float(fraction), 8))  # -0.0 is 0

@@ -34,7 +34,7 @@ class Point(NamedTuple):
 
     def __str__(self) -> str:
         system = describe_series(self.protocol, self.topology)
-        return f"{system} at {self.processes} processes, fraction {self.fraction} and seed {self.seed}"
+        return f"{system} with n = {self.processes}, fraction {self.fraction} and seed {self.seed}"
 
 
 def describe_series(protocol: str, topology: str) -> str:

@@ -20,6 +20,8 @@ def show_sweep(console: Console, result: SweepResult) -> None:
     colour = {0: "green", 1: "red"}.get(result.exit_code, "yellow")
     title = f"{format_count(result.runs, 'run')}, {result.new_runs} of them new"
     show_facts(console, "sweep", (title, f"bold {colour}"), _facts(result))
+    if result.replay is not None:  # never wrapped, so that it can be pasted
+        console.print(f"see the violation with: rayrdma replay {shlex.quote(result.replay)} --trace", soft_wrap=True)
 
 
 def _facts(result: SweepResult) -> Iterator[tuple[str, str]]:

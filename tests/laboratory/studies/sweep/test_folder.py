@@ -84,7 +84,7 @@ def test_a_table_that_cannot_be_read_is_left_alone(table, damage, said):
 @pytest.mark.parametrize(
     ("options", "said"),
     [
-        ({"protocol": "ben-or"}, "paxos at 3 processes"),
+        ({"protocol": "ben-or"}, "paxos with n = 3"),
         ({"seeds": 1}, "seed 1"),
         ({"schedule": "jitter"}, "--schedule constant"),
         ({"engine": "ray"}, "--engine sim"),

@@ -79,7 +79,7 @@ def test_a_point_that_fails_is_a_row_and_the_others_run(tmp_path):
 
     replay = table.replay["fails", 4]
     assert rayrdma.replay(tmp_path / replay).reason == table.reason["fails", 4]
-    assert f"rayrdma replay {tmp_path / replay}" in result.problems["violated"]
+    assert result.replay == str(tmp_path / replay)
     page = Path(result.page).read_text()
     assert f'href="./{replay}"' in page
     assert "script" not in Page(page).tags
