@@ -81,10 +81,11 @@ class HostedProcess(LiveProcess):
             self.decision = snapshot(self.decision)
             super()._on_decide()
             self.decided_ns = decided_ns
-            self._record_spending()
+            self.record_spending()
             self.mailbox.ledger.mark_decision(decided_ns - self.epoch_ns)
 
-    def _record_spending(self) -> None:
+    def record_spending(self) -> None:
+        """Count what the latest turn has spent. Call this before the next turn."""
         self.mailbox.ledger.record(self._turn_began_ns - self.epoch_ns, self.signatures.made)
 
     @property
@@ -95,11 +96,6 @@ class HostedProcess(LiveProcess):
     def take_turn(self) -> bool:
         """Start the protocol, or handle all events that have arrived. Return whether another turn is due at once."""
         self._turn_began_ns = time.perf_counter_ns()
-        is_due = self._handle_events()
-        self._record_spending()
-        return is_due
-
-    def _handle_events(self) -> bool:
         self._last_prompt_operation = self._posted + MAX_OPERATIONS_PER_TURN
         envelopes = self.mailbox.envelopes
         arrived = len(envelopes)
@@ -123,7 +119,7 @@ class HostedProcess(LiveProcess):
         """Take the responses that have arrived, and return whether there were any."""
         self._turn_began_ns = time.perf_counter_ns()
         has_responses = self._poll_memories()
-        self._record_spending()  # a response issues the next operation that was queued for its memory
+        self.record_spending()  # a response issues the next operation that was queued for its memory
         return has_responses
 
     def _decode(self, payload: Any) -> Record:

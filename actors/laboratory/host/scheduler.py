@@ -66,6 +66,8 @@ class Scheduler:
             self.flush()
             if due and not self._agenda.ready:
                 os.sched_yield()  # ZeroMQ's thread may need this core to send
+            for id in filter(self.processes.__contains__, due):  # only now, so that counting delays no message
+                self.processes[id].record_spending()
             if not (was_settled or self.awaited):
                 was_settled = True
                 on_settled()
