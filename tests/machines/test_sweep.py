@@ -1,4 +1,4 @@
-"""The README's sweep as a job on three nodes, which loses its driver and then a node."""
+"""The README's sweep as a job on three nodes, which loses its driver and then two nodes."""
 
 import pandas
 import pytest
@@ -55,6 +55,9 @@ submit("killed", simulated, 20, kill_driver)
 submit("live", live, 4, kill_driver)
 submit("live", live)
 submit("killed", simulated, rows("killed") + 10, lambda: act("kill 2"))
+small = "--engine ray --processes 10 --fraction 0.5 --seeds 2 --timeout 20"
+submit("small", small, 2, lambda: act("kill 1"))
+submit("small", small)
 """
 
 
@@ -62,11 +65,12 @@ def test_it_continues_with_the_points_that_were_in_flight(tmp_path):
     with hosts.machines(**hosts.NOTICING):
         jobs = hosts.run("-c", PROGRAM, str(tmp_path))
     print(*jobs, sep="\n")
-    whole, killed, killed_live, live, continued = jobs
+    whole, killed, killed_live, live, continued, _, repaired = jobs
     assert whole[2] == continued[2] == 108 > killed[2] >= 20
     assert f'"new_runs":{108 - killed[2]},' in continued[4]
     assert (tmp_path / "killed/results.csv").read_text() == (tmp_path / "whole/results.csv").read_text()
     assert f'"new_runs":{9 - killed_live[2]},' in live[4]
+    assert '"verdicts":{"decided":6}' in repaired[4]
     table = pandas.read_csv(tmp_path / "live/results.csv")
     assert [*table.verdict] == ["decided"] * 9
     assert (table.first_messages >= table.processes).all()
