@@ -19,7 +19,7 @@ def scale_sizes(axes: Axes, sizes: Sequence[int]) -> None:
     is_log = sizes[-1] >= MIN_LOG_RATIO * sizes[0]
     place = math.log if is_log else float
     span = place(sizes[-1]) - place(sizes[0])
-    ticks = sizes[:1]
+    ticks = [sizes[0]]
     for size in sizes:
         if place(size) - place(ticks[-1]) > span / 4.5:  # closer labels would overlap
             ticks.append(size)
