@@ -257,5 +257,13 @@ class Bucket:
             stream.write(encode_file(file.name, file.data))
 
     def _delete(self, name: str) -> None:
-        with suppress(FileNotFoundError):
-            self._files.delete_file(f"{self._path}/{name}")
+        path = f"{self._path}/{name}"
+        try:
+            self._files.delete_file(path)
+        except FileNotFoundError:
+            pass
+        except OSError:
+            # pyarrow follows each deletion with a write of the directory's marker, which nothing here needs. R2 and
+            # Google allow one write per second to a name, so only the object tells whether the deletion has failed.
+            if self._files.get_file_info(path).type.name != "NotFound":
+                raise

@@ -23,7 +23,7 @@ from rayrdma.storage.epochs import claim_epoch, delete_epochs_before, end_journa
 from rayrdma.storage.files import Folder, open_storage_files, run_storage_steps
 from rayrdma.storage.journal_reader import read_latest_state
 from rayrdma.storage.journal_writer import JournalWriter, write_snapshot
-from rayrdma.storage.operations import Epochs
+from rayrdma.storage.operations import Epochs, delete_all
 from rayrdma.storage.paths import actor_path_of, list_actor_paths
 from tests.storage.test_stored_blobs import naming
 
@@ -170,6 +170,28 @@ def test_blobs_are_written_read_and_deleted_concurrently(bucket: SlowBucket, end
     }
     run(ends[end])
     assert not any(name.endswith(".blob") for name in bucket.objects)
+
+
+@pytest.mark.parametrize("refused", ["marker", "object"])
+def test_a_deletion_fails_only_if_its_object_stays(
+    bucket: SlowBucket, monkeypatch: pytest.MonkeyPatch, refused: str
+) -> None:
+    def delete_file(path: str) -> None:
+        if refused == "marker":
+            del bucket.objects[path]
+        raise OSError("AWS Error SLOW_DOWN")
+
+    def get_file_info(path: str) -> SimpleNamespace:
+        return SimpleNamespace(type=SimpleNamespace(name="File" if path in bucket.objects else "NotFound"))
+
+    names = [f"00000001/{slot:020}-{'a' * 64}.blob" for slot in range(200)]
+    bucket.objects = {f"bucket/storage/actor/{name}": b"x" for name in names}
+    files = open_storage_files(PLACE)
+    monkeypatch.setattr(bucket, "delete_file", delete_file)
+    monkeypatch.setattr(bucket, "get_file_info", get_file_info)
+    with nullcontext() if refused == "marker" else pytest.raises(EnvironmentProblem, match="SLOW_DOWN"):
+        run_storage_steps(files, delete_all(names))
+    assert len(bucket.objects) == (0 if refused == "marker" else 200)
 
 
 def test_an_option_that_an_older_pyarrow_rejects_is_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
