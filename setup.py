@@ -10,6 +10,9 @@ from pathlib import Path
 from setuptools import Extension, setup
 from setuptools.command.build_ext import build_ext
 
+if sys.platform == "win32":  # Python has no configured compiler there, and the kernels need POSIX
+    sys.exit("rayrdma cannot be built on Windows; use a Linux container or virtual machine, or WSL 2")
+
 ZIG = [sys.executable, "-m", "ziglang", "cc", "-mcpu=baseline"]  # by default, zig targets the build host's CPU
 DEFAULT_CC = (os.environ.get("CC") or sysconfig.get_config_var("CC")).split()[0]
 FALLBACK_CC = None if shutil.which(DEFAULT_CC) else ["cc"] if shutil.which("cc") else ZIG

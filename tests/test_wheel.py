@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import subprocess
 import sys
 import textwrap
 import zipfile
@@ -121,3 +122,10 @@ def test_without_a_compiler_that_of_a_package_builds_the_wheel(
     built = build("wheel", copy, tmp_path / "wheel")
     monkeypatch.undo()
     check_installed(built, tmp_path)
+
+
+def test_the_build_on_windows_ends_with_advice() -> None:
+    setup = Path(__file__).parents[1] / "setup.py"
+    program = f"import runpy, sys, setuptools.command.build_ext; sys.platform = 'win32'; runpy.run_path({str(setup)!r})"
+    built = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
+    assert (built.returncode, built.stderr.count("\n"), "WSL 2" in built.stderr) == (1, 1, True)
