@@ -18,7 +18,8 @@ class SpareNodes:
 
     def prepare_one(self, placement: MemoryPlacement) -> None:
         """Have Ray install the actor's runtime_env on a spare node now. During a move, that could take minutes."""
-        if ray.get_runtime_context().runtime_env.keys() & {"pip", "uv", "conda"}:
+        # Under `uv run`, Ray sets py_executable, which installs the project when a node's first worker starts.
+        if ray.get_runtime_context().runtime_env.keys() & {"pip", "uv", "conda", "py_executable"}:
             for node in set(islice(placement.spare_nodes(), 1)) - self._prepared:
                 self._prepared.add(node)
                 strategy = NodeAffinitySchedulingStrategy(node, soft=False)
