@@ -72,9 +72,9 @@ class ClassCode(Record, frozen=True):
         methods: maps each method's name to whether the method is read-only.
         packed: the bundled modules, encoded and compressed. `modules` decodes them.
         captured: a digest of the code and values in ``kind``; empty if the class is pickled by name, or was stored by
-            an older release (storage format 3). Unlike ``version``, it may differ between runs of one program, so only
+            an older release (`FORMAT` 3). Unlike ``version``, it may differ between runs of one program, so only
             an upgrade compares it.
-        migration: a digest of the source of the class's ``migrate`` method; None in storage format 3.
+        migration: a digest of the source of the class's ``migrate`` method; None in `FORMAT` 3.
         migrates: whether the upgrade to this version calls ``migrate``, which converts the previous version's state.
         returns: the members that handles treat specially.
         waits: the names of the async methods.

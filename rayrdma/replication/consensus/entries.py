@@ -230,7 +230,7 @@ class Batch(Record, frozen=True, omit_defaults=True):
         digest: a hash of the leader's state just before this slot, which followers compare with their own. 0 means that
             this slot has no comparison.
         outage_ns: how much of the time since the previous slot the actor could not serve calls. None means that the
-            batch was logged in storage format 3, which lacks this field.
+            batch was logged in `FORMAT` 3, which lacks this field.
         key: the secret from which the commands' random numbers derive; see `Moment`.
         outcomes: an entry for each command that was executed and for each `Audit`, in order; None if there is nothing
             to verify. Empty if the leader did not execute the batch before it proposed it.

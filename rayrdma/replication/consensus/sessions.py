@@ -125,7 +125,7 @@ class Session(msgspec.Struct, array_like=True):
 
 
 class SessionsSnapshot(msgspec.Struct, array_like=True):
-    """The snapshot format that `Sessions.snapshot` encodes. Snapshots of storage format 3 end after ``time``."""
+    """The snapshot format that `Sessions.snapshot` encodes. Snapshots of `FORMAT` 3 end after ``time``."""
 
     memories: MemorySet
     sessions: dict[int, Session]

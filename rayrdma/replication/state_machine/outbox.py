@@ -127,7 +127,7 @@ class Outbox:
         due_count = sum(not message.call for _, messages in state.due for message in messages)
         self.pending_count = self.change_count = len(self.timers) + due_count + len(self.calls.pending)
         self.replayed_cancellations: Collection[int] | None = None
-        # Older releases (storage format 3) stored no `Checkout`, so any due message may be in flight. Treat all of them
+        # Older releases (`FORMAT` 3) stored no `Checkout`, so any due message may be in flight. Treat all of them
         # as in doubt.
         if state.checkouts is None:
             self._checkouts = {
@@ -513,7 +513,7 @@ def _next_batch(due: deque[Message], command: Collect, calls: OutsideCalls) -> l
 
 
 class _Snapshot(msgspec.Struct, array_like=True):
-    """The stored form of `Outbox`. In storage format 3 it ends after ``failures``.
+    """The stored form of `Outbox`. In `FORMAT` 3 it ends after ``failures``.
 
     Attributes:
         last: the highest message number assigned so far.

@@ -162,7 +162,7 @@ CallChange: TypeAlias = OutsideCall | Withdrawal | Settlement
 Outgoing: TypeAlias = Timer | Cancellation | CallChange | str
 """An entry in the list of messages that a running method has sent or cancelled.
 
-A string is the name in a cancellation that an older release logged (storage format 3). It only removes a timer.
+A string is the name in a cancellation that an older release logged (`FORMAT` 3). It only removes a timer.
 """
 
 
@@ -195,7 +195,7 @@ class Collect(Record, frozen=True):
     The result is None if another attempt has taken over.
 
     Attributes:
-        attempt: a random number that identifies the attempt; 0 in commands logged in format 3.
+        attempt: a random number that identifies the attempt; 0 in commands of `FORMAT` 3.
         limits: the maximum number of messages to take, by method; 1 for unlisted methods. None takes as many as fit.
         last: whether the attempt ends with this command, and so takes no more messages.
     """
