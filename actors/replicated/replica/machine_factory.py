@@ -12,6 +12,7 @@ from rayrdma.actors.replicated.code.importer import (
     make_class_loader,
     make_pool_class_loader,
 )
+from rayrdma.actors.replicated.common.cpu_wait import CpuWaitClock
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
@@ -60,6 +61,7 @@ def build_machine(
         if not isinstance(modules, BundleImporter):
             raise UsageError("a pool cannot be joined; join one of its actors instead")
         pool = Pool(make_pool_class_loader(modules), signalled, notes, monotonic_ns)
+        pool.cpu_wait_clock = CpuWaitClock(os.getpid()).read_ns
         pool.restore(first)
         return pool
     load = make_class_loader(modules, spec.code)

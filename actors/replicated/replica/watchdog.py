@@ -27,6 +27,7 @@ from pathlib import Path
 from zlib import crc32
 
 from rayrdma.actors.process.omega import is_process_running
+from rayrdma.actors.replicated.common.cpu_wait import CpuWaitClock
 from rayrdma.actors.replicated.common.scheduler import NEVER, Job
 from rayrdma.actors.replicated.replica.markers import (
     MARKER_LAYOUT,
@@ -261,8 +262,8 @@ class PoolWatchdog:
         self._directory = directory
         self._forwarder = None if forward_strike is None else StrikeForwarder(directory, forward_strike, actor_id)
         self._interval_s = SINGLE_NODE_CHECK_INTERVAL_S if forward_strike is None else MULTI_NODE_CHECK_INTERVAL_S
-        # By pid: the last marker seen, the seconds charged to it so far, and the last result of `_run_queue_waits_ns`.
-        self._running_calls: dict[int, tuple[CallMarker, float, dict[str, int]]] = {}
+        # By pid: the last marker seen, the seconds charged to it so far, and its process's waits for a CPU.
+        self._running_calls: dict[int, tuple[CallMarker, float, CpuWaitClock]] = {}
         # The sum of all markers' counters changes with every call, which shows whether the pool is idle.
         self._counter_sum, self._last_activity_at = 0, monotonic()
         self._checked_at = monotonic()
@@ -296,17 +297,16 @@ class PoolWatchdog:
                 or not is_process_running(pid)
             ):
                 continue
-            last, seconds, previous_waits = seen.get(pid, (None, 0.0, {}))
+            last, seconds, cpu_wait = seen.get(pid, (None, 0.0, CpuWaitClock(pid)))
             # This call has started since the last check. Most finish before the next one, so do not read /proc yet.
             if last is None or last.number != marker.number:
-                self._running_calls[pid] = marker, 0.0, {}
+                self._running_calls[pid] = marker, 0.0, CpuWaitClock(pid)
                 continue
             # Do not charge the call for the time that its process spent waiting for a CPU.
-            waits = _run_queue_waits_ns(pid)
-            threads = waits.keys() & previous_waits.keys()
-            waited = max((waits[thread] - previous_waits[thread] for thread in threads), default=0) / 1e9
+            waited_before_ns = cpu_wait.total_ns
+            waited = (cpu_wait.read_ns() - waited_before_ns) / 1e9
             seconds += 0.0 if marker.collects else max(0.0, elapsed_s - waited)
-            self._running_calls[pid] = marker, seconds, waits
+            self._running_calls[pid] = marker, seconds, cpu_wait
             if seconds >= marker.seconds:
                 # Blame a nested call's member only if that same nested call was running at the previous check. If the
                 # outer method calls it repeatedly in a loop, blame the outer member.
@@ -325,12 +325,3 @@ class PoolWatchdog:
     def _forward_new_strikes(self) -> None:
         if self._forwarder is not None:
             self._forwarder.forward()
-
-
-def _run_queue_waits_ns(pid: int) -> dict[str, int]:
-    """Return the nanoseconds that each thread of a process has spent waiting for a CPU, if the kernel reports that."""
-    waits = {}
-    for thread in Path(f"/proc/{pid}/task").iterdir():
-        with contextlib.suppress(OSError):
-            waits[thread.name] = int((thread / "schedstat").read_text().split()[1])
-    return waits

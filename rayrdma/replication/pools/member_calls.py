@@ -81,11 +81,12 @@ class MemberCalls(MemberTable):
             # Check the whole batch of messages first, or a load error could leave it half executed.
             if method.startswith(OUTBOX_PREFIX) and member.try_arguments(method, arguments):
                 raise CodeUnavailable(f"this process cannot load the arguments of a message for {record.name!r}")
+            waited = self.cpu_wait_clock() if member.slow_calls else 0
             self._nested_ns, started = 0, self.clock()
             result = member.call(method, arguments, moment)
             took = self.clock() - started
             if took > SLOW_CALL_NS or member.slow_calls:
-                self._count_duration(member, method, took - self._nested_ns)
+                self._count_duration(member, method, took - self._nested_ns, waited)
             self._account_for_command(member, arguments, moment, took)
         except CodeUnavailable as error:
             if not self._defer(record, method, arguments, moment):
@@ -137,17 +138,27 @@ class MemberCalls(MemberTable):
             self.end_call()
 
     def _run(self, member: Member, method: str, arguments: bytes, moment: Moment) -> bytes:
-        others, self._nested_ns, started = self._nested_ns, 0, self.clock()
+        others, entered = self._nested_ns, self.clock()
+        waited = self.cpu_wait_clock() if member.slow_calls and moment is not READ_MOMENT else 0
+        self._nested_ns, started = 0, self.clock()
         try:
             return super()._run(member, method, arguments, moment)
         finally:
-            took = self.clock() - started
             if moment is not READ_MOMENT:
-                self._count_duration(member, method, took - self._nested_ns)
-            self._nested_ns = others + took
+                self._count_duration(member, method, self.clock() - started - self._nested_ns, waited)
+            self._nested_ns = others + self.clock() - entered
 
-    def _count_duration(self, member: Member, method: str, took_ns: int) -> None:
-        """Record how long a member's own code took for a command, and mark it as a suspect if it is often slow."""
+    def _count_duration(self, member: Member, method: str, took_ns: int, waited_before_ns: int) -> None:
+        """Record how long a member's own code took for a command, and mark it as a suspect if it is often slow.
+
+        A busy node is not the member's fault, so time without a CPU does not count. `cpu_wait_clock` costs more than a
+        quick call, and is therefore read only around a command that follows a slow one.
+
+        Args:
+            waited_before_ns: the reading of `cpu_wait_clock` before the command, if the previous one was slow.
+        """
+        if member.slow_calls and took_ns > SLOW_CALL_NS:
+            took_ns -= self.cpu_wait_clock() - waited_before_ns
         if took_ns <= SLOW_CALL_NS or method == UPGRADE or member.record.call_deadline or self.execution.is_replay:
             member.slow_calls = 0
             return

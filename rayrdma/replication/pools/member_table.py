@@ -84,6 +84,7 @@ class MemberTable(MemberGroup):
         outbox_changes: a counter that grows whenever the outbox dispatcher's work changes.
         on_removed: called with the id of each member that is removed.
         in_background: starts a function on a frozen copy of this process, or returns None.
+        cpu_wait_clock: returns the nanoseconds that this process has spent waiting for a CPU.
         may_pickle: whether user code may run to pickle a state. It is False during a restore, which such code could
             crash.
         outgrown: the members that this replica, as the leader, has found to exceed `MAX_MEMBER_BYTES`.
@@ -97,6 +98,7 @@ class MemberTable(MemberGroup):
         super().__init__(load, signalled, notes, clock)
         self.may_pickle = True
         self.in_background: Callable[[Callable[[], bytes]], BackgroundCall | None] = lambda function: None
+        self.cpu_wait_clock: Callable[[], int] = lambda: 0
         self.on_removed: Callable[[str], None] = lambda actor_id: None
         self._marked: tuple[MemberRecord, str, bytes] | None = None  # the call that the execution marker names
         self.outbox_changes = 0

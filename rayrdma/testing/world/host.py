@@ -15,10 +15,10 @@ from typing import NoReturn
 
 from rayrdma.actors.process import omega
 from rayrdma.actors.process.robust_mutex import RobustMutex
+from rayrdma.actors.replicated.common.cpu_wait import run_queue_waits_ns
 from rayrdma.actors.replicated.common.forked_call import fork_call
 from rayrdma.actors.replicated.hosting.replica_actor import release_free_heap
 from rayrdma.actors.replicated.node.ray_user import trust_ray_user
-from rayrdma.actors.replicated.replica import watchdog
 from rayrdma.clusters.capacity import bytes_available, private_bytes
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.testing.world.blob_locks import BlobLocks
@@ -68,7 +68,7 @@ class Host:
         linker.substitute(omega.is_process_dead, lambda pid: self._local_process(pid) is None)
         linker.substitute(omega.is_process_running, self._is_running)
         linker.substitute(omega.pid_namespace, lambda: f"{kernel.process.node}/{kernel.process.node.boot_ns}")
-        linker.substitute(watchdog._run_queue_waits_ns, lambda pid: {})
+        linker.substitute(run_queue_waits_ns, lambda pid: {})
         linker.substitute(RobustMutex, _Mutexes(kernel))
 
         # A simulated process never forks or exits normally, and the interpreter's heap and hooks belong to the test.
