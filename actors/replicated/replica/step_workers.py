@@ -1,7 +1,8 @@
 """Runs a leader's awaited steps in step workers, and replaces a worker that is lost (rule S4).
 
-The steps of one version of the code share a worker, so one that kills it takes the others with it. A step's last
-attempt therefore runs alone in a worker, and only a step that has lost that one fails.
+The steps of one version of the code share a worker, so one that kills it takes the others with it. A step that loses
+a second worker is a *suspect*. The suspects of each lost worker are halved, and each half gets a new worker, until the
+culprit is alone. Only a worker that a step has lost alone counts against it.
 
 Threads and locks: everything runs under the replica's lock, except the receipt of answers. The callbacks on Ray's
 threads only store their results and wake a job.
@@ -35,8 +36,9 @@ from rayrdma.replication.state_machine.outbox_records import STEP_PREFIX, Outsid
 from rayrdma.steady_clock import monotonic
 
 MAX_LOST_WORKERS = 3
-MAX_LONE_WORKERS = 4
-"""How many last attempts of one version run at once."""
+"""A step fails once it has lost this many workers alone."""
+MAX_SUSPECT_WORKERS = 4
+"""How many workers with suspects run at once for one version."""
 CANCEL_TIMEOUT_S = 30.0
 """A worker that does not take a cancellation within this time is replaced, because a step blocks its event loop."""
 CHECK_INTERVAL_S = 1.0
@@ -45,20 +47,25 @@ logger = logging.getLogger(__name__)
 
 
 class WorkerKind(NamedTuple):
-    """A version of the actor's code, and whether its workers take only one step at a time."""
+    """A version of the actor's code, and the number of a set of suspects; 0 for the worker that other steps share."""
 
     pickled_class: bytes
     variables: Variables
-    is_lone: bool = False
+    suspects: int = 0
 
 
 @dataclass(eq=False)
 class StepRun:
-    """A step for whose answer a flight waits."""
+    """A step for whose answer a flight waits.
+
+    Attributes:
+        lost_workers: how many workers it has lost while no other step could be the cause.
+    """
 
     key: CallKey
     flight: Flight
     call: OutsideCall
+    is_repeat: bool = False
     lost_workers: int = 0
 
 
@@ -68,6 +75,7 @@ class Worker:
 
     Attributes:
         runs: the steps that it was sent, and has not answered.
+        has_abandoned_steps: whether it has had a step that was cancelled, which may still be running.
         error: why it is lost; None while it is not.
         deadline: the monotonic time by which it must have taken a cancellation.
     """
@@ -76,14 +84,14 @@ class Worker:
     actor: Any
     runs: dict[StepRun, None] = field(default_factory=dict)
     has_started: bool = False
+    has_abandoned_steps: bool = False
     error: BaseException | None = None
     deadline: float = math.inf
 
     @property
     def capacity(self) -> int:
         """How many more steps it can be sent now."""
-        limit = 1 if self.kind.is_lone else MAX_RUNNING_STEPS
-        return limit - len(self.runs) if self.has_started and self.error is None else 0
+        return MAX_RUNNING_STEPS - len(self.runs) if self.has_started and self.error is None else 0
 
 
 class SentGroup(NamedTuple):
@@ -105,6 +113,7 @@ class StepWorkers:
         self._queues: dict[WorkerKind, deque[StepRun]] = {}
         self._start_error = ""
         self._numbers = count()
+        self._suspect_numbers = count(1)
         self._unfinished: deque[SentGroup] = deque()  # the groups whose next answers have yet to be requested
         self._collector = Job(supervisor.spec.origin, "collecting the results of steps", self._collect)
         self._job = Job(supervisor.spec.origin, "running steps", self._run, CHECK_INTERVAL_S)
@@ -224,11 +233,11 @@ class StepWorkers:
         unwanted = [run for run in [*worker.runs] if not self._is_wanted(run)]
         for run in unwanted:
             worker.runs.pop(run, None)
+            worker.has_abandoned_steps = True
         if worker.deadline < monotonic():
             logger.warning("an async step blocks its worker, which is replaced; make it a def step, and use .remote()")
             self._remove(worker)
-        # A cancelled step may still run, so the next last attempt would not be alone.
-        elif worker.error is not None or not self._is_needed(worker) or (unwanted and worker.kind.is_lone):
+        elif worker.error is not None or not self._is_needed(worker):
             self._remove(worker)
         elif unwanted:
             worker.deadline = min(worker.deadline, monotonic() + CANCEL_TIMEOUT_S)
@@ -246,19 +255,33 @@ class StepWorkers:
             self._start_error = cause
         elif cause:
             logger.warning("a step worker was lost with %d running steps: %s", len(worker.runs), cause)
-        for run in [*worker.runs]:
-            run.lost_workers += 1
-            if run.lost_workers < MAX_LOST_WORKERS:
-                kind = worker.kind._replace(is_lone=run.lost_workers == MAX_LOST_WORKERS - 1)
-                self._queues.setdefault(kind, deque()).append(run)
-            else:
-                self._settler.deliver(run.key, run.flight, failure(_too_many_losses(run.call)))
+        self._repeat_steps(worker)
         ray.kill(worker.actor)
 
+    def _repeat_steps(self, worker: Worker) -> None:
+        """Queue the steps of a removed worker again, except one that has lost too many workers alone."""
+        runs = [*worker.runs]
+        if len(runs) == 1 and not worker.has_abandoned_steps:
+            runs[0].lost_workers += 1
+        suspects = []
+        for run in runs:
+            if run.lost_workers >= MAX_LOST_WORKERS:
+                self._settler.deliver(run.key, run.flight, failure(_too_many_losses(run.call)))
+            elif run.is_repeat:
+                suspects.append(run)
+            else:  # most losses are no step's fault, so the first one does not justify further processes
+                run.is_repeat = True
+                self._queues.setdefault(worker.kind, deque()).append(run)
+        middle = len(suspects) // 2
+        for half in filter(None, (suspects[:middle], suspects[middle:])):
+            self._queues[worker.kind._replace(suspects=next(self._suspect_numbers))] = deque(half)
+
     def _add_worker(self, kind: WorkerKind) -> None:
-        """Start a worker, unless one of its kind is starting or there are enough."""
-        alike = [each for each in self._workers if each.kind == kind]
-        if len(alike) >= (MAX_LONE_WORKERS if kind.is_lone else 1) or not all(each.has_started for each in alike):
+        """Start a worker, unless there is one of its kind, or its suspects must wait for their turn."""
+        kinds = [each.kind for each in self._workers]
+        same_version = [each for each in kinds if each._replace(suspects=kind.suspects) == kind]
+        suspect_workers = sum(each.suspects > 0 for each in same_version)
+        if kind in kinds or (kind.suspects and suspect_workers >= MAX_SUSPECT_WORKERS):
             return
         # The affinity is soft, because a draining node starts no actor. Ray ignores it without a resource.
         strategy = NodeAffinitySchedulingStrategy(this_node_id(), soft=True)

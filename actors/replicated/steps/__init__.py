@@ -11,5 +11,5 @@ Rules:
         them and is replicated by state. A coroutine that is run again from its first line gets none.
     S4  Awaiting an ``async def`` step, or ``step.remote()``, is an outside call under rules O1 to O3. It runs in a
         *step worker*, which the leader owns. It runs again only if the leader or the worker is lost before its result
-        is logged, and fails after three lost workers. Cancellation is best effort.
+        is logged, and fails after three workers that it has lost alone. Cancellation is best effort.
 """

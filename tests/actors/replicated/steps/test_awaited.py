@@ -55,20 +55,57 @@ def test_steps_run_side_by_side_while_the_actor_serves_calls(cluster, runs, star
     assert sorted(ray.get(call)) == [*range(1, 101)]
 
 
-def test_a_step_that_kills_three_workers_fails_alone(cluster, runs):
-    def crashes():
-        count("crash")
-        time.sleep(0.5)
-        os._exit(1)
+def crashes():
+    count("crash")
+    time.sleep(0.5)
+    os._exit(1)
+
+
+def test_a_step_that_kills_three_workers_fails(cluster, runs):
+    with pytest.raises(EnvironmentProblem, match="the step do was given up, because its process died 3 times"):
+        create(Async).wait(lambda self: do.remote(crashes))
+    assert runs == ["crash"] * 3
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("innocent", "guilty"), [(60, 1), (200, 2)])
+def test_steps_that_kill_their_workers_fail_alone_and_delay_the_others_little(cluster, runs, innocent, guilty):
+    def start_all(self):
+        steps = [note_later(number, 3) for number in range(innocent)]
+        for number in range(guilty):
+            steps.insert(number * innocent // guilty, do.remote(crashes))
+        return asyncio.gather(*steps, return_exceptions=True)
 
     actor = create(Async)
-    others = [actor.wait.remote(lambda self, number: note_later(number, 10), number) for number in range(6)]
-    with pytest.raises(EnvironmentProblem, match="the step do was given up, because its process died 3 times"):
-        actor.wait(lambda self: do.remote(crashes))
-    assert all(ray.get(others))
-    assert runs.count("crash") == 3
+    began = cluster.now
+    errors = [each for each in actor.wait(start_all) if not isinstance(each, int)]
+    assert ["the step do was given up" in str(each) for each in errors] == [True] * guilty
+    assert cluster.now - began < 30 * guilty
     cluster.advance(5)
     assert not workers(cluster)
+
+
+def test_workers_that_another_step_kills_do_not_count_against_a_step(cluster, runs):
+    actor = create(Async)
+    innocent = actor.wait.remote(lambda self: note_later("innocent", 100))
+    with pytest.raises(EnvironmentProblem, match="the step do was given up"):
+        actor.wait(lambda self: do.remote(crashes))
+    for _ in range(2):
+        cluster.advance(5)
+        FAILURES["worker"](cluster, actor)
+    assert ray.get(innocent)
+
+
+def test_a_worker_that_a_cancelled_step_kills_does_not_count_against_a_step(cluster, runs):
+    actor = create(Async)
+    innocent = actor.wait.remote(lambda self: note_later("innocent", 100))
+    actor.keep(lambda self: do.remote(lambda: time.sleep(10) or os._exit(1)))
+    cluster.advance(5)
+    actor.run(lambda self: ray.cancel(self.kept))
+    for _ in range(2):
+        cluster.advance(10)
+        FAILURES["worker"](cluster, actor)
+    assert ray.get(innocent) == 4
 
 
 def test_a_timeout_cancels_the_step(cluster, runs):
