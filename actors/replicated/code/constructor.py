@@ -8,7 +8,8 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, nullcontext
 from typing import Any
 
-from rayrdma.actors.replicated.code.environment_check import warn_if_environment_is_changed, with_variables
+from rayrdma.actors.ray_support.variables import with_variables
+from rayrdma.actors.replicated.code.environment_check import warn_if_environment_is_changed
 from rayrdma.actors.replicated.code.logging_check import warn_if_logging_is_configured
 from rayrdma.actors.replicated.code.settings_check import watching_settings
 from rayrdma.actors.replicated.code.stray_threads import end_stray_threads, recording_threads
@@ -41,7 +42,7 @@ def construct(
     """Return a new instance. Raise UsageError if a new thread refers to it or to one of its attributes.
 
     Args:
-        env_vars: the actor's environment variables, which this process has while the constructor runs.
+        env_vars: the actor's environment variables. This process has them and the job's while the constructor runs.
         loop: collects the tasks that the constructor creates.
     """
     if inspect.iscoroutinefunction(inspect.getattr_static(cls, "__init__")):
@@ -52,7 +53,7 @@ def construct(
     running = nullcontext() if loop is None or not uses_event_loop(cls) else loop.running(loop)
     with (
         warn_if_logging_is_configured(cls),
-        with_variables(env_vars or {}),
+        with_variables(env_vars),
         warn_if_environment_is_changed(cls),
         recording_threads() as threads,
         watching_settings(cls) as configured,

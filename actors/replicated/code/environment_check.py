@@ -1,9 +1,9 @@
-"""Gives a constructor its actor's environment variables, and warns of those that it sets in the creator's process."""
+"""Warns of the environment variables that a constructor sets in the creator's process."""
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import contextmanager
 from os import environ
 from weakref import WeakSet
@@ -13,21 +13,6 @@ from rayrdma.replication.serde.definitions import names_used_by
 from rayrdma.replication.serde.refusals import warn_safely
 
 _checked_classes: WeakSet[type] = per_process(WeakSet)
-
-
-@contextmanager
-def with_variables(variables: Mapping[str, str]) -> Iterator[None]:
-    """Set environment variables for the duration of the ``with`` block."""
-    previous = {name: environ.get(name) for name in variables}
-    environ.update(variables)
-    try:
-        yield
-    finally:
-        for name, value in previous.items():
-            if value is None:
-                environ.pop(name, None)
-            else:
-                environ[name] = value
 
 
 @contextmanager

@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 import ray
 from ray.util.client import ray as client
 
+from rayrdma.actors.ray_support.variables import with_variables
 from rayrdma.actors.replicated.common.fork_hooks import forks
 
 T = TypeVar("T")
@@ -18,4 +19,5 @@ def run_in_cluster(function: Callable[..., T], *args: Any) -> T:
     forks.require_ray()
     if client.is_connected():
         return ray.get(ray.remote(num_cpus=0)(function).remote(*args))  # type: ignore[no-any-return]
-    return function(*args)
+    with with_variables():  # a task would have them, and they may be the credentials of a bucket
+        return function(*args)

@@ -16,6 +16,7 @@ import msgspec
 from ray.exceptions import ActorDiedError, GetTimeoutError, RayActorError
 
 from rayrdma.actors.ray_support.head import head
+from rayrdma.actors.ray_support.variables import with_variables
 from rayrdma.actors.replicated.caller.call_router import CallRouter
 from rayrdma.actors.replicated.caller.lost_actors import (
     ACTOR_GONE_ERRORS,
@@ -97,7 +98,8 @@ def _restore(ref: ActorRef, error: Exception) -> ActorRef:
         if ref.method_suffix:  # try the actor's own pool first, because a search of all pools waits for a stalled one
             refresh_cached_pool(ref.log.name)
         with contextlib.suppress(RayActorError):  # the old manager has just exited, so retry
-            found = find_receiver(receiver, ref.spec)
+            with with_variables():  # they may be the credentials of the actor's bucket
+                found = find_receiver(receiver, ref.spec)
             if found is not None and found.spec.birth != ref.spec.birth:
                 return found
             if found is None and not isinstance(error, ActorDiedError):

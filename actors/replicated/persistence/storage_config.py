@@ -11,6 +11,7 @@ import ray
 from ray.experimental.internal_kv import _internal_kv_get, _internal_kv_put
 
 from rayrdma.actors.ray_support.nodes import NAMESPACE, connection, this_job
+from rayrdma.actors.ray_support.variables import worker_variables
 from rayrdma.actors.replicated.node.shared_credentials import share_credentials
 from rayrdma.actors.replicated.spec.actor_spec import Storage
 from rayrdma.actors.replicated.spec.settings import Settings
@@ -90,7 +91,8 @@ def check_storage_path(storage_path: str | Path | None) -> None:
 
 
 def _path_from_environment() -> str:
-    path = os.environ.get(STORAGE_PATH_VARIABLE, "")
+    if (path := os.environ.get(STORAGE_PATH_VARIABLE)) is None:  # `ray.init` sets its env_vars only in workers
+        path = worker_variables().get(STORAGE_PATH_VARIABLE, "")
     if path and "://" not in path and not os.path.isabs(os.path.expanduser(path)):
         normalize_storage_path(path)  # rejects a mistyped URI first, because the error below would show its credentials
         raise UsageError(
