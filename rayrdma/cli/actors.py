@@ -105,22 +105,28 @@ def resume(
     """Start every stored actor, and its timers, on a Ray cluster without waiting for its first call."""
     from rayrdma.actors.ray_support.cluster import AUTO_ADDRESS, ray_session  # imported late: imports Ray
     from rayrdma.actors.ray_support.nodes import addresses
+    from rayrdma.actors.ray_support.variables import with_variables
     from rayrdma.actors.replicated.directory import recovery
     from rayrdma.storage.paths import display_path, list_actor_paths, normalize_storage_path
 
     environment = read_runtime_env(runtime_env, runtime_env_json, working_dir)
-    if not list_actor_paths(path := normalize_storage_path(path)):
-        print(f"no actor is stored in {display_path(path)}")
-        return 0
+    path = normalize_storage_path(path)
+    # This process reads the storage too, so it needs the job's credentials. It connects without the job's variables,
+    # because TMPDIR or HOME would change which cluster and token it finds.
+    with with_variables(variables := environment.get("env_vars")):
+        if not list_actor_paths(path):
+            print(f"no actor is stored in {display_path(path)}")
+            return 0
     failed = 0
     with ray_session(address or AUTO_ADDRESS, runtime_env=environment):
         if (node_count := len(addresses())) < machines:
             print(f"the Ray cluster has {node_count} of {machines} nodes; waiting for the rest", flush=True)
         while len(addresses()) < machines:
             time.sleep(POLL_INTERVAL_S)
-        for running, line in recovery.restore_all(path, take_over):
-            print(line, flush=True)
-            failed += not running
+        with with_variables(variables):
+            for running, line in recovery.restore_all(path, take_over):
+                print(line, flush=True)
+                failed += not running
     return EnvironmentProblem.exit_code if failed else 0
 
 

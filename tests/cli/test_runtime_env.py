@@ -1,9 +1,13 @@
 """The options with which ``rayrdma resume`` takes a runtime environment."""
 
+import os
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 
+from rayrdma.actors.replicated.directory import recovery
+from rayrdma.cli import main
 from rayrdma.cli.runtime_env import read_runtime_env
 from rayrdma.model.errors import UsageError
 
@@ -30,3 +34,25 @@ def test_bad_options_are_refused_without_their_values(options, message):
     with pytest.raises(UsageError, match=message) as raised:
         read_runtime_env(*options)
     assert "secret" not in str(raised.value)
+
+
+def test_resume_reads_the_storage_with_the_variables_of_the_file(tmp_path, monkeypatch):
+    seen = {}
+
+    def recording(step, result):
+        def record(*_, **__):
+            seen[step] = os.environ.get("BUCKET_KEY")
+            return result
+
+        return record
+
+    file = tmp_path / "env.yaml"
+    file.write_text("env_vars: {BUCKET_KEY: '${VAULT}/key'}")
+    monkeypatch.setenv("VAULT", "vault")
+    monkeypatch.setattr("rayrdma.storage.paths.list_actor_paths", recording("list", ["shop"]))
+    monkeypatch.setattr("rayrdma.actors.ray_support.cluster.ray_session", recording("connect", nullcontext()))
+    monkeypatch.setattr("rayrdma.actors.ray_support.nodes.addresses", lambda: ["node"])
+    monkeypatch.setattr(recovery, "restore_all", recording("restore", []))
+    assert main(["resume", str(tmp_path), "--runtime-env", str(file)]) == 0
+    assert seen == {"list": "vault/key", "connect": None, "restore": "vault/key"}
+    assert "BUCKET_KEY" not in os.environ
