@@ -155,25 +155,13 @@ def ray_session(
 def _connected(address: str | None, object_store_bytes: int, runtime_env: dict[str, Any] | None) -> Iterator[bool]:
     address = address or os.environ.get("RAY_ADDRESS")
     if address:
+        is_listening = False
         try:
-            check_listening(found := _current_cluster() if address == AUTO_ADDRESS else address)
+            is_listening = check_listening(found := _current_cluster() if address == AUTO_ADDRESS else address)
             with ray_private.replaced({ray_private.CONNECTION_TRIES: MAX_CONNECTION_ATTEMPTS}):
                 _join(found, runtime_env)
         except (OSError, RuntimeError, ValueError, RayError) as error:
-            if "AuthenticationError" in f"{type(error)} {error.__cause__}":
-                where = "on this host" if address == AUTO_ADDRESS else f"at {address}"
-                raise EnvironmentProblem(
-                    f"the Ray cluster {where} refuses this process; set RAY_AUTH_MODE=token, and set "
-                    "RAY_AUTH_TOKEN_PATH to a file with the cluster's token unless it is in ~/.ray/auth_token"
-                ) from error
-            if address == AUTO_ADDRESS:
-                raise EnvironmentProblem(
-                    "you have no Ray cluster running on this host; specify a cluster with --address or RAY_ADDRESS"
-                ) from error
-            raise EnvironmentProblem(
-                f"no Ray answers at {address} ({_one_line_reason(error)}); start one there (ray start --head), "
-                "or use another address; without --address and RAY_ADDRESS, a run starts a private Ray"
-            ) from error
+            raise EnvironmentProblem(_describe_failed_join(address, is_listening, error)) from error
         try:
             yield False
         finally:
@@ -186,6 +174,30 @@ def _connected(address: str | None, object_store_bytes: int, runtime_env: dict[s
         except _StartTimedOut:  # a second start is faster, because the first has compiled and cached Ray's modules
             stack.enter_context(start())
         yield True
+
+
+def _describe_failed_join(address: str, is_listening: bool, error: Exception) -> str:
+    """Return one line that says why this process could not join a cluster, and what to do."""
+    where = "on this host" if address == AUTO_ADDRESS else f"at {address}"
+    if "AuthenticationError" in f"{type(error)} {error.__cause__}":
+        return (
+            f"the Ray cluster {where} refuses this process; set RAY_AUTH_MODE=token, and set "
+            "RAY_AUTH_TOKEN_PATH to a file with the cluster's token unless it is in ~/.ray/auth_token"
+        )
+    if isinstance(error, UsageError):  # `_join` has already described it
+        return str(error)
+    if is_listening and "Version mismatch" in str(error):
+        versions = " ".join(str(error)[str(error).index("Version mismatch") :].split())
+        return f"cannot join the Ray cluster {where}: {versions}; use the cluster's versions of Ray and Python"
+    if is_listening:
+        reason = _one_line_reason(error).rstrip(".")
+        return f"cannot join the Ray cluster {where}: {reason}; correct that, or specify another cluster with --address"
+    if address == AUTO_ADDRESS:
+        return "you have no Ray cluster running on this host; specify a cluster with --address or RAY_ADDRESS"
+    return (
+        f"no Ray answers at {address} ({_one_line_reason(error)}); start one there (ray start --head), "
+        "or use another address; without --address and RAY_ADDRESS, a run starts a private Ray"
+    )
 
 
 def _join(address: str, runtime_env: dict[str, Any] | None) -> None:
@@ -327,11 +339,16 @@ _TOKEN = secrets.token_hex(32)
 """The authentication token. There is one per process, because Ray caches the first token that it reads."""
 
 
-def check_listening(address: str) -> None:
-    """Raise OSError if nothing listens at ``host:port``. Ray itself would retry forever."""
+def check_listening(address: str) -> bool:
+    """Raise OSError if nothing listens at ``host:port``. Ray itself would retry forever.
+
+    Returns:
+        False if the address has no port, and so could not be checked.
+    """
     host, _, port = address.rpartition("//")[2].rpartition(":")
     if port.isdecimal():
         socket.create_connection((host.strip("[]"), int(port)), timeout=5).close()
+    return port.isdecimal()
 
 
 def ray_lost_error(what: str, error: RayError) -> EnvironmentProblem:
