@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from rayrdma.clusters.nic import NicCache
-from rayrdma.laboratory.results.figures import inline
 from rayrdma.laboratory.results.html import Cell as GridCell
 from rayrdma.laboratory.results.html import (
     collapsible,
@@ -16,6 +15,7 @@ from rayrdma.laboratory.results.html import (
     reproduction_section,
     verdict_paragraph,
 )
+from rayrdma.laboratory.results.plots import inline
 from rayrdma.laboratory.results.quantities import format_count, round_trips, seconds
 from rayrdma.laboratory.results.result import BLOCKED, DECIDED, VIOLATED
 from rayrdma.laboratory.studies.tradeoff.drawing import draw

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from matplotlib.axes import Axes
 from matplotlib.ticker import EngFormatter, FixedLocator, FuncFormatter, LogLocator, MaxNLocator, PercentFormatter
 
-from rayrdma.laboratory.results.figures import RULE
+from rayrdma.laboratory.results.plots import RULE
 
 MIN_LOG_RATIO = 10
 """An axis is logarithmic if its values span this factor."""

@@ -14,7 +14,7 @@ from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 from matplotlib.transforms import ScaledTranslation, Transform
 
-from rayrdma.laboratory.results.figures import QUIET, STYLE
+from rayrdma.laboratory.results.plots import QUIET, STYLE
 from rayrdma.laboratory.results.quantities import format_count
 
 from .axes import scale_crashes, scale_shares, scale_sizes, scale_values

@@ -10,8 +10,8 @@ from pathlib import Path
 import matplotlib
 from matplotlib.layout_engine import ConstrainedLayoutEngine
 
-from rayrdma.laboratory.results.figures import DARK_MODE_STYLE, embed, encode
 from rayrdma.laboratory.results.html import Cell, collapsible, escape_text, figure, grid, page, verdict_paragraph
+from rayrdma.laboratory.results.plots import DARK_MODE_STYLE, embed, encode
 from rayrdma.laboratory.results.quantities import format_count
 from rayrdma.laboratory.results.result import VIOLATED
 

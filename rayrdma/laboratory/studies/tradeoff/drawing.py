@@ -7,7 +7,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
 from rayrdma.clusters.nic import NicCache
-from rayrdma.laboratory.results.figures import INK, PAPER, QUIET, SHADE, STYLE
+from rayrdma.laboratory.results.plots import INK, PAPER, QUIET, SHADE, STYLE
 from rayrdma.laboratory.results.quantities import seconds
 from rayrdma.laboratory.results.result import BLOCKED, DECIDED
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from rayrdma.laboratory.results.figures import DARK_MODE_STYLE, inline
 from rayrdma.laboratory.results.html import Cell, figure, grid, page, reproduction_section, verdict_paragraph
+from rayrdma.laboratory.results.plots import DARK_MODE_STYLE, inline
 from rayrdma.laboratory.results.quantities import seconds
 from rayrdma.laboratory.results.result import BLOCKED, DECIDED
 

@@ -31,8 +31,8 @@ from rayrdma.clusters.spectral import spectrum
 from rayrdma.clusters.topology import Topology, make_topology
 from rayrdma.installed import versions
 from rayrdma.laboratory.experiment import Experiment
-from rayrdma.laboratory.results.figures import encode
 from rayrdma.laboratory.results.folder import RunFolder
+from rayrdma.laboratory.results.plots import encode
 from rayrdma.laboratory.simulator.batch.shard import ASYNCHRONOUS, COMMON, SYNCHRONOUS
 from rayrdma.laboratory.studies.scale.run import ScaleConfig, run_scale
 from rayrdma.laboratory.studies.sweep.measure import MAX_EXACT_PROCESSES

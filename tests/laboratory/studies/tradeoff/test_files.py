@@ -13,7 +13,7 @@ import pyarrow.parquet
 import pytest
 
 from rayrdma.clusters.nic import NicCache
-from rayrdma.laboratory.results.figures import encode
+from rayrdma.laboratory.results.plots import encode
 from rayrdma.laboratory.studies.tradeoff.columns import encode_columns, flat
 from rayrdma.laboratory.studies.tradeoff.drawing import draw
 from rayrdma.laboratory.studies.tradeoff.page import render
