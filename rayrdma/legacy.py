@@ -99,6 +99,7 @@ MOVED_MODULES = {
     "actors.omega": "actors.process.omega",
     "actors.ray_private": "actors.ray_support.ray_private",
     "actors.ray_support.by_value": "actors.laboratory.by_value",
+    "actors.replicated.replica.markers": "actors.replicated.node.markers",
     "actors.replicated.replica.wal_writer": "actors.replicated.replica.journaler",
     "actors.robust_mutex": "actors.process.robust_mutex",
     "actors.sweeper": "actors.process.sweeper",

@@ -17,9 +17,9 @@ import pytest
 
 from rayrdma.actors.replicated.code.bundle import bundle_class
 from rayrdma.actors.replicated.code.importer import BundleImporter, make_class_loader
-from rayrdma.actors.replicated.node import dialing, log_directory, membership
+from rayrdma.actors.replicated.node import dialing, log_directory, markers, membership
 from rayrdma.actors.replicated.persistence import pool_replay, storage_config
-from rayrdma.actors.replicated.replica import markers, watchdog
+from rayrdma.actors.replicated.replica import watchdog
 from rayrdma.actors.replicated.spec.limits import NO_LIMIT, shape_for
 from rayrdma.model.errors import UsageError
 from rayrdma.storage import paths

@@ -34,11 +34,11 @@ from rayrdma.actors.replicated.hosting.status_collection import collect_status, 
 from rayrdma.actors.replicated.node.errors import ActorStopped, DirectoryGone
 from rayrdma.actors.replicated.node.heartbeats import Priority
 from rayrdma.actors.replicated.node.log_directory import LogDirectory
+from rayrdma.actors.replicated.node.markers import has_uncommitted_death
 from rayrdma.actors.replicated.node.membership import ReplicaId
 from rayrdma.actors.replicated.node.segments import MachineShares
 from rayrdma.actors.replicated.persistence.ownership import check_storage_is_shared
 from rayrdma.actors.replicated.replica.directory_protocol import Directory
-from rayrdma.actors.replicated.replica.markers import has_uncommitted_death
 from rayrdma.actors.replicated.replica.runner import LocalReplica
 from rayrdma.actors.replicated.replica.supervisor import RESTART_JOB
 from rayrdma.actors.replicated.replica.watchdog import PoolWatchdog

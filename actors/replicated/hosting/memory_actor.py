@@ -38,8 +38,8 @@ from rayrdma.actors.replicated.node.errors import (
 )
 from rayrdma.actors.replicated.node.heartbeats import EXECUTING, heartbeat_region
 from rayrdma.actors.replicated.node.log_directory import LogDirectory
+from rayrdma.actors.replicated.node.markers import add_strike, is_executing
 from rayrdma.actors.replicated.node.segments import VERBS_LOG, MachineShares
-from rayrdma.actors.replicated.replica.markers import add_strike, is_executing
 from rayrdma.actors.replicated.replica.watchdog import PoolWatchdog, StrikeForwarder
 from rayrdma.actors.replicated.spec.status import Failure, local_failures
 from rayrdma.model.operations import READ_REGION

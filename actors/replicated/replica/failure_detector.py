@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from rayrdma.actors.replicated.node.log_directory import LogDirectory
+from rayrdma.actors.replicated.node.markers import is_executing
 from rayrdma.actors.replicated.node.membership import ReplicaId
 from rayrdma.actors.replicated.node.transport import VERBS
 from rayrdma.actors.replicated.replica.election import Candidacy, ClaimBoard, StableOmega
-from rayrdma.actors.replicated.replica.markers import is_executing
 from rayrdma.actors.replicated.replica.memory_connections import MemoryConnections
 from rayrdma.actors.replicated.replica.reachability import MultiNodeBoard, MultiNodeOmega, VerbsBoard
 

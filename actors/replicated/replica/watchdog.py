@@ -1,6 +1,6 @@
 """Finds the call that crashes or hangs a replica's process, so that it is not run again.
 
-1. Before a process runs a user's code, it sets its *marker* (see ``markers.py``). It clears the marker afterwards.
+1. Before a process runs a user's code, it sets its *marker* (see ``node/markers.py``). It clears the marker afterwards.
 2. In a pool, the `PoolWatchdog` of another process kills the process if one marker stays set for too long.
 3. The marker of a dead process becomes a *strike*. A kill by the watchdog counts as two strikes. Any other death counts
    as one, because something unrelated may have killed the process, and as less during a committed call. A single strike
@@ -29,7 +29,7 @@ from zlib import crc32
 from rayrdma.actors.process.omega import is_process_running
 from rayrdma.actors.replicated.common.cpu_wait import CpuWaitClock
 from rayrdma.actors.replicated.common.scheduler import NEVER, Job
-from rayrdma.actors.replicated.replica.markers import (
+from rayrdma.actors.replicated.node.markers import (
     MARKER_LAYOUT,
     NESTED_CALL_LAYOUT,
     OUTER_CALL_LAYOUT,

@@ -4,8 +4,9 @@ import errno
 
 import pytest
 
-from rayrdma.actors.replicated.replica import markers, watchdog
-from rayrdma.actors.replicated.replica.markers import STRIKE_LIFETIME_S
+from rayrdma.actors.replicated.node import markers
+from rayrdma.actors.replicated.node.markers import STRIKE_LIFETIME_S
+from rayrdma.actors.replicated.replica import watchdog
 from tests.testing.test_host import create_directory
 
 pytestmark = pytest.mark.world

@@ -6,7 +6,7 @@ import os
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.replica.markers import Strike, add_strike
+from rayrdma.actors.replicated.node.markers import Strike, add_strike
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.state import ReplicaState
 from rayrdma.replication.pools.member_calls import MemberCalls

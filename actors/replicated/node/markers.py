@@ -1,8 +1,8 @@
 """The files that show which call a replica's process is running, and which calls have killed a process.
 
 A *marker* (``note-PID``) is set while the process runs a user's code. A *strike* (``strike-*``) records that a process
-died, or was killed by a watchdog, with its marker set. Both are in the log's shared-memory directory. ``watchdog.py``
-writes the markers and judges the strikes.
+died, or was killed by a watchdog, with its marker set. Both are in the log's shared-memory directory.
+``replica/watchdog.py`` writes the markers and judges the strikes.
 
 Processes share no lock: a marker's flag is set last, and a strike file appears atomically.
 """
