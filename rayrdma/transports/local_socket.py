@@ -184,6 +184,14 @@ class LocalSocket:
             return None
         return peer_credentials(self._callers[caller].socket)[0]
 
+    def has_left(self, caller: int) -> bool:
+        """Return whether a client has closed its connection, even if some of its messages are still unread."""
+        if (stream := self._callers.get(caller)) is None:
+            return True
+        hang_up = select.poll()
+        hang_up.register(stream.socket, select.POLLHUP)
+        return bool(hang_up.poll(0))
+
     def watch(self, memory: int) -> None:
         """Make `wait` also return when a remote memory responds, which makes the descriptor ``memory`` readable."""
         self._events.register(memory, select.EPOLLIN | select.EPOLLET)

@@ -212,7 +212,7 @@ class ReplicaProtocol(Protocol):
         if stored is not None:
             # Attach before the replica runs, because a first leader applies the existing log at once.
             stored.attach(self.replica)
-        self.server = Server(process, self.replica, LONG_POLL_TIMEOUT_MS, self.is_client_alive)
+        self.server = Server(process, self.replica, LONG_POLL_TIMEOUT_MS, self.is_client_alive, self.socket.has_left)
         await self.server.run()
 
     def is_client_alive(self, client: int) -> bool:

@@ -20,6 +20,8 @@ a response for a limited time, so a client that always gave up early might find 
 """
 MAX_ATTEMPT_TIMEOUT_S = 2.0
 """The usual upper limit of an attempt's timeout, and the initial timeout of a long poll."""
+MAX_BUSY_WAIT_S = 10.0
+"""How long an attempt is extended for a leader that is known to be busy, in case that knowledge is wrong."""
 ARGUMENT_BYTES_PER_S = 5_000_000
 """An attempt gets one more second per this many bytes of arguments, so that a replica can finish a large request."""
 MIN_LIVENESS_CHECK_S, MAX_LIVENESS_CHECK_S = 0.0005, 0.016
@@ -52,17 +54,29 @@ class Failover:
     def on_progress(self, now: float) -> None:
         """Reset the timeouts, because a response has arrived or an idle client has a new request."""
         self._waiting_since = self._attempt_at = now
-        self._timeout_s = self._checked_at = self._paused_s = 0.0
+        self._timeout_s = self._checked_at = self._paused_s = self._extended_until = 0.0
         self.slow.clear()
 
     def on_attempt(self, now: float) -> None:
         """Start the timeout of an attempt."""
-        self._attempt_at = now
+        self._attempt_at, self._extended_until = now, 0.0
 
     def deadline(self, request: Request) -> float:
         """Return the time at which the current attempt times out."""
         transfer_s = len(request.arguments) / ARGUMENT_BYTES_PER_S if isinstance(request, (Command, ReadCall)) else 0.0
-        return self._attempt_at + self._attempt_timeout(request) + transfer_s
+        return max(self._attempt_at + self._attempt_timeout(request) + transfer_s, self._extended_until)
+
+    def extend(self, request: Request, now: float) -> bool:
+        """Postpone the deadline of an attempt whose replica is only busy. Return False if it must end anyway.
+
+        A new attempt would go to the end of the replica's queue, and would execute a read again.
+        """
+        # A long poll gets a response from any replica that still serves it. The limit grows, so any read can complete.
+        limit_s = max(MAX_BUSY_WAIT_S, self._attempt_at - self._waiting_since)
+        if type(request) is WaitCall or now >= self._attempt_at + limit_s:
+            return False
+        self._extended_until = now + INITIAL_ATTEMPT_TIMEOUT_S
+        return True
 
     def liveness_interval(self, request: Request, now: float) -> float:
         """Return the time until the next check of the replica. A long poll is expected to wait, so it needs few."""

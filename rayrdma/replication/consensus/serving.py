@@ -97,6 +97,7 @@ class Server:
         longest: the milliseconds (delays, in the simulator) after which a `WaitCall` times out and must be resent. 0
             means never, which is only suitable if clients cannot disconnect.
         listens: returns whether a client is still connected and can receive a response.
+        has_left: returns whether a client is certain never to receive a response. A paused one has not left.
     """
 
     def __init__(
@@ -105,10 +106,11 @@ class Server:
         replica: Replica,
         longest: float = 0,
         listens: Callable[[int], bool] = lambda client: True,
+        has_left: Callable[[int], bool] = lambda client: False,
     ) -> None:
         self._process = process
         self._replica = replica
-        self._wait_timeout_ms, self._is_connected = longest, listens
+        self._wait_timeout_ms, self._is_connected, self._has_left = longest, listens, has_left
         self._waits = BlockingReads(process, replica, self._reveal, listens)
         self._reads = 0
         # Whether commands are being held back, to be proposed in one batch with the requests that follow them.
@@ -146,7 +148,7 @@ class Server:
         if self._is_batching:  # commands were held back for this request, and no other may follow
             replica.propose()
         if type(call) is ReadCall and call.method not in LEADER_READS and replica.read_now():
-            return self._reveal(client, number, replica.state.sessions.read(call.method, call.arguments))
+            return self._execute_read(client, number, call)
         self._nursery.start(self._serve_read(client, number, call))
         self._reads += 1
         if self._reads % READS_PER_TASK_CLEANUP == 0:
@@ -198,7 +200,12 @@ class Server:
             return self._waits.add(client, number, call)
         if call.method in LEADER_READS:
             return await self._serve_leader_read(client, number, call)
-        self._reveal(client, number, replica.state.sessions.read(call.method, call.arguments))
+        self._execute_read(client, number, call)
+
+    def _execute_read(self, client: int, number: int, call: ReadCall) -> None:
+        # Under load, the reads of callers that have given up or retried would crowd out those that are still awaited.
+        if not self._has_left(client):
+            self._reveal(client, number, self._replica.state.sessions.read(call.method, call.arguments))
 
     async def _serve_leader_read(self, client: int, number: int, read: ReadCall) -> None:
         process, replica = self._process, self._replica

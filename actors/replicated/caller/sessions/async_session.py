@@ -166,7 +166,14 @@ class AsyncSession:
         elif is_lost(*self._current):
             return self._switch(None)
         if (delay_s := pipeline.on_tick(monotonic())) is None:
-            return self._switch(None, timed_out=True)
+            try:
+                with exit_as_error():
+                    is_extended = self._connections.extend_attempt(pipeline.oldest)
+            except Exception as error:
+                return self._fail_all(error, loop)
+            if not is_extended:
+                return self._switch(None, timed_out=True)
+            delay_s = MIN_TICK_S
         self._schedule_tick(max(delay_s, MIN_LONG_POLL_TICK_S if type(pipeline.oldest) is WaitCall else MIN_TICK_S))
         # A `TcpCaller` retries a failed connect only while it receives, so poll even if nothing has arrived.
         return self._receive(self._current[1])

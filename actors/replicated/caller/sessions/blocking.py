@@ -280,7 +280,9 @@ class LogClient:
                 # Each check takes CPU time from the other waiting threads.
                 interval_s = self._failover.liveness_interval(request, now) * len(_waiting_clients)
                 data = connection.receive(max(0.0, min(interval_s, deadline - now)))
-                if data is None and (monotonic() >= deadline or self._is_replaced(pid, connection)):
+                if data is None and (monotonic() >= give_up_at or self._is_replaced(pid, connection)):
+                    return None
+                if data is None and monotonic() >= deadline and not self._connections.extend_attempt(request):
                     return None
             if data:
                 if (reply := decode_reply(data)).number == numbered.number:

@@ -9,9 +9,10 @@ from functools import partial
 
 import msgspec
 
-from rayrdma.actors.process.omega import is_process_dead
+from rayrdma.actors.process.omega import is_process_dead, is_process_running
 from rayrdma.actors.replicated.caller.sessions.tunnel_caller import TunnelCaller
-from rayrdma.actors.replicated.node.dialing import Connection, Dialer
+from rayrdma.actors.replicated.node.dialing import Connection, Dialer, LocalDialer
+from rayrdma.actors.replicated.node.markers import is_executing
 from rayrdma.replication.client.failover import Failover, Request
 from rayrdma.replication.consensus.serving import Redirect, Response
 from rayrdma.steady_clock import monotonic
@@ -47,6 +48,29 @@ class Connections:
                 self.open[replica] = pid, self._dialer.connect(replica)
         return self.open.get(replica)
 
+    def extend_attempt(self, request: Request) -> bool:
+        """Extend an attempt that has timed out if its replica is only busy, and return whether it was extended.
+
+        Raises:
+            EnvironmentProblem: as in `switch`.
+        """
+        if not (self._is_leader_busy() and self.failover.extend(request, monotonic())):
+            return False
+        if self.failover.is_replica_check_due(monotonic()):
+            self._check_available(with_replicas=True)
+        return True
+
+    def _is_leader_busy(self) -> bool:
+        """Return whether the current replica is known to lead and to run, so that no other would respond sooner."""
+        dialer, replica = self._dialer, self.failover.replica
+        # On several nodes, a frozen leader may be the only process that could record its successor on this node.
+        if not (isinstance(dialer, LocalDialer) and dialer.single_node):
+            return False
+        pid = self.open[replica][0]
+        if not (pid and is_process_running(pid) and dialer.directory.membership.presumed_leader() == replica):
+            return False
+        return not is_executing(dialer.directory.path, pid)  # a follower can serve reads during a long command
+
     def on_no_reply(self, request: Request, timed_out: bool) -> None:
         """End an attempt that got no reply, and close its connection unless the replica is remote and may be slow."""
         pid, connection = self.open[self.failover.replica]
@@ -68,15 +92,18 @@ class Connections:
         failover = self.failover
         is_check_due = not (redirect and redirect.early) and failover.is_replica_check_due(monotonic())
         if redirect is None or is_check_due:
-            self._dialer.check_available()
-            if is_check_due:
-                self._check_replicas()
-                failover.on_replica_check(monotonic())
-            self._dialer = self._dialer.reload()
+            self._check_available(with_replicas=is_check_due)
         if redirect is None:
             failover.replica = self._dialer.next_candidate(failover.replica)
         else:
             failover.on_redirect(redirect.leader)
+
+    def _check_available(self, with_replicas: bool) -> None:
+        self._dialer.check_available()
+        if with_replicas:
+            self._check_replicas()
+            self.failover.on_replica_check(monotonic())
+        self._dialer = self._dialer.reload()
 
     def disconnect(self) -> None:
         """Close the connection to the presumed leader, if there is one."""
