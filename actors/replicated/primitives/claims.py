@@ -42,6 +42,7 @@ from rayrdma.model.errors import UsageError
 from rayrdma.process_state import per_process
 from rayrdma.replication.client.session import noop_for
 from rayrdma.replication.consensus.entries import Command
+from rayrdma.replication.consensus.sessions import NeverExecuted
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.serde.calls import Raised, error_in, load_error_type, may_import
 from rayrdma.replication.serde.values import load, load_received
@@ -336,6 +337,8 @@ class _InFlight:
             return None
         with self.callers.borrow() as caller:
             response = caller.ask(noop_for(self.issued[-1]))
+        if isinstance(response, NeverExecuted):
+            return None
         if not isinstance(response, bytes):
             result(response)  # A response that is not bytes reports a failure, which `result` raises.
         return None if error_in(response) else response

@@ -13,7 +13,7 @@ import msgspec
 
 from rayrdma.process_state import per_process
 from rayrdma.replication.consensus.entries import Command
-from rayrdma.replication.consensus.sessions import RequestRefused, UnknownSession
+from rayrdma.replication.consensus.sessions import NeverExecuted, RequestRefused, UnknownSession
 
 
 class Session:
@@ -53,9 +53,9 @@ class Session:
 
         Args:
             repeated: whether the command was sent more than once. If so, it may have executed before its session
-                expired, and making the call again could execute it twice.
+                expired, and making the call again could execute it twice, unless the log knows better.
         """
-        is_expired = type(response) is UnknownSession
+        is_expired = isinstance(response, UnknownSession)
         if command.session == self.id:
             if is_expired:
                 self.close()
@@ -63,7 +63,7 @@ class Session:
                 if command.number > self.last:  # `next_command` was interrupted
                     self.last = command.number
                 self.unsettled.pop(command.number, None)
-        return is_expired and not repeated
+        return is_expired and (not repeated or type(response) is NeverExecuted)
 
 
 def noop_for(command: Command) -> Command:

@@ -15,7 +15,14 @@ from rayrdma.replication.consensus.entries import Command, Configure, MemorySet,
 from rayrdma.replication.consensus.expiry import CHECK_TTL, EXPIRE_NOW, check_ttl, expire
 from rayrdma.replication.consensus.log import Replica
 from rayrdma.replication.consensus.requests import discard_result
-from rayrdma.replication.consensus.sessions import AskAgain, Forgotten, Opened, RequestRefused, UnknownSession
+from rayrdma.replication.consensus.sessions import (
+    AskAgain,
+    Forgotten,
+    NeverExecuted,
+    Opened,
+    RequestRefused,
+    UnknownSession,
+)
 from rayrdma.replication.consensus.waits import BlockingReads, WaitCall
 from rayrdma.replication.serde.values import dump, load
 
@@ -51,7 +58,7 @@ class CommandGroup(Record, frozen=True):
     commands: list[Command]
 
 
-Answer: TypeAlias = Opened | UnknownSession | Forgotten | RequestRefused | MemorySet | bytes | None
+Answer: TypeAlias = Opened | UnknownSession | NeverExecuted | Forgotten | RequestRefused | MemorySet | bytes | None
 
 
 class GroupAnswers(Record, frozen=True):

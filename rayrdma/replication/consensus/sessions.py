@@ -86,6 +86,13 @@ class UnknownSession(Record, frozen=True):
     """
 
 
+class NeverExecuted(UnknownSession, frozen=True):
+    """The reply to a command whose session is known to have expired before any attempt was executed.
+
+    The client may resend the command under another session.
+    """
+
+
 class Forgotten(Record, frozen=True):
     """The reply to a command that was executed, but whose result is no longer cached.
 
@@ -334,6 +341,9 @@ class Sessions:
     def on_wait(self, method: str, arguments: bytes, is_connected: Callable[[], bool]) -> None:
         """Record that a client has begun to wait for the result of a read to change."""
 
+    def on_session_expired(self, session_id: int, last: int) -> None:
+        """Record that a session has expired after executing the command with this sequence number."""
+
     def on_commit(self, slot: int) -> None:
         """Record that a batch that `prepare` executed has been decided."""
 
@@ -435,7 +445,8 @@ class Sessions:
             self.fail_assertion(f"L10: the session id {place} is issued twice")
         self._open[place] = Session(nonce, 0, slot, {})
         if len(self._open) > self._max_sessions:
-            del self._open[min(self._open, key=lambda name: (self._open[name].used, name))]
+            oldest = min(self._open, key=lambda name: (self._open[name].used, name))
+            self.on_session_expired(oldest, self._open.pop(oldest).last)
         return place
 
     def _evict_results(self, slot: int) -> None:

@@ -14,6 +14,7 @@ import msgspec
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.consensus.entries import DIGEST_RESULT, Audit, Batch, Command, Finding, MemorySet, Outcome
+from rayrdma.replication.consensus.expired_sessions import ExpiredSessions
 from rayrdma.replication.consensus.formats import FORMAT_WITH_CALLS, FORMAT_WITH_OUTCOMES
 from rayrdma.replication.consensus.interface import BackgroundCall, Moment
 from rayrdma.replication.consensus.sessions import Sessions
@@ -69,6 +70,7 @@ class Follower(Sessions, ABC):
     ) -> None:
         super().__init__(machine, max_sessions, memories, cache_bytes, eviction_slots)
         self.verifier = Verifier()
+        self._expired_sessions = ExpiredSessions()
         self.findings: dict[str, str] = {}
         self.unchecked_errors: dict[str, str] = {}
         self._execution: Execution = machine.execution
@@ -335,7 +337,14 @@ class Follower(Sessions, ABC):
         varying = [*self.verifier.varying, HAVE_DIGESTS] if self.verifier.varying else []
         return ENCODE((self.clock_ns, self.findings, self.verifier.differences, varying))
 
+    def on_session_expired(self, session_id: int, last: int) -> None:
+        self._expired_sessions.add(session_id, last, self.time)
+
+    def _apply_without_session(self, request: Command, moment: Moment) -> Any:
+        return self._expired_sessions.reply_to(request)
+
     def restore_extra_state(self, data: bytes) -> None:
+        self._expired_sessions = ExpiredSessions()  # a leader may have applied an expiry that was never committed
         self.verifier = Verifier()
         self.unverified = {}
         self._unchecked = set()
