@@ -48,6 +48,7 @@ class Call(msgspec.Struct):
         is_relayed: whether the caller has built the request, in a session of its own, and interprets the response.
         position: the call's place in the order of submission.
         is_abandoned: whether the caller has stopped waiting.
+        is_alone: whether the driver submits no other call until this one has ended, so that none can overtake it.
     """
 
     method: str = ""
@@ -60,6 +61,12 @@ class Call(msgspec.Struct):
     is_relayed: bool = False
     position: int = 0
     is_abandoned: bool = False
+    is_alone: bool = False
+
+    @property
+    def needs_session(self) -> bool:
+        """Whether the call's next request carries a command."""
+        return bool(self.method) and (self.event is None or self.attaches)
 
     @property
     def is_ordered_read(self) -> bool:
@@ -281,7 +288,8 @@ class Pipeline:
             call.method, call.arguments, call.read = read.method, read.arguments, None
         if call.method and self._may_be_reading:
             self._may_be_reading = any(each.call and each.call.is_ordered_read for each in self._in_flight.values())
-        if self._held or self._abandoned.pending or (call.method and (self._may_be_reading or not self._session.id)):
+        lacks_session = not self._session.id and call.needs_session
+        if self._held or self._abandoned.pending or lacks_session or (call.method and self._may_be_reading):
             self._held.append(call)
             self._release_held()
         elif call.read is not None:
@@ -302,7 +310,7 @@ class Pipeline:
         self._held = sorted((call for call in self._held if not call.is_abandoned), key=lambda call: call.position)
         if self._held and (abandoned := self._abandoned.pending.copy()):
             self._enqueue(abandoned[min(abandoned)], None)
-        elif not self._session.id and any(call.method for call in self._held):
+        elif not self._session.id and any(call.needs_session for call in self._held):
             self._enqueue(Open(self._new_nonce()), None)
         else:
             calls, self._held = self._held, []
@@ -325,6 +333,9 @@ class Pipeline:
             if is_refused and command.session == self._session.id:
                 self._end_session(UsageError(response.why))
         if pending.call is not None and resubmit:
+            # Sessions are scarce, so wait without one. A new one would expire that of another waiter, and so on.
+            if pending.call.is_alone:
+                pending.call.attaches = False
             self._dispatch(pending.call)
         elif pending.call is not None:
             pending.call.on_response(response)

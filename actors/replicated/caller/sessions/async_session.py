@@ -96,7 +96,8 @@ class AsyncSession:
     async def command(self, method: str, arguments: bytes, event: WaitCall, until: float, issued: list[Command]) -> Any:
         """Execute a command after an event or a deadline. The arguments are those of `LogClient.command`."""
         with self._own_connection() as loop:
-            future = self._submit(call := Call(method, arguments, issued, event, self._dialer.single_node))
+            call = Call(method, arguments, issued, event, self._dialer.single_node, is_alone=True)
+            future = self._submit(call)
             if until < math.inf:
                 await asyncio.wait([future], timeout=until - monotonic())
                 if self._pipeline.stop_waiting(call, monotonic()):

@@ -138,7 +138,7 @@ class LogClient:
                     return outcome
                 attempt = outcome
             attaches = event is not None and self._dialer.single_node
-            call = Call(method, arguments, [] if issued is None else issued, event, attaches)
+            call = Call(method, arguments, [] if issued is None else issued, event, attaches, is_alone=True)
             return self._drive(call, timeout, attempt, until)
         except BaseException:
             self._abandoned.add_unsettled(session)

@@ -7,7 +7,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import rayrdma
-from rayrdma.replication.consensus.sessions import Sessions
+from rayrdma.actors.replicated.caller.sessions.connections import new_nonce
+from rayrdma.replication.consensus.entries import Command, Open
+from rayrdma.replication.consensus.sessions import NeverExecuted, Sessions, UnknownSession
 
 MAX_SESSIONS, CALLERS = 8, 20
 
@@ -72,3 +74,27 @@ def test_a_cancelled_waiter_whose_session_has_expired_reports_no_failure(world, 
 
     assert {type(error) for error in asyncio.run(burst())} == {TimeoutError}
     assert (failures, lock.locked()) == ([], False)
+
+
+def test_waiters_do_not_keep_expiring_each_other(world):
+    queue = rayrdma.Queue()
+    with ThreadPoolExecutor(CALLERS) as threads:
+        for _ in range(CALLERS):
+            threads.submit(queue.get, timeout=30)
+        time.sleep(5)
+        before = queue._actor.status().applied
+        time.sleep(5)
+        slots = queue._actor.status().applied - before
+        for item in range(CALLERS):
+            queue.put(item)
+    assert slots < CALLERS
+
+
+def test_only_a_command_that_was_not_executed_may_be_repeated(world):
+    with rayrdma.Queue()._actor._info.callers.borrow() as client:
+        session = client.ask(Open(new_nonce())).session
+        executed, later = (Command(session, number, number, "nothing", b"") for number in (1, 2))
+        client.ask(executed)
+        for _ in range(MAX_SESSIONS + 1):
+            client.ask(Open(new_nonce()))
+        assert [type(client.ask(command)) for command in (executed, later)] == [UnknownSession, NeverExecuted]
