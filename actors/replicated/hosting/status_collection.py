@@ -89,9 +89,7 @@ def collect_status(name: str, spec: ActorSpec, log_directory: LogDirectory, memb
         applied=max((replica.applied for replica in replicas), default=0),
         replicas={actor: reported[0] if reported else None for actor, reported in responses.items() if reported != []},
         joined=joined,
-        leaders=max(
-            (replica.leaders[-MAX_LISTED_LEADERS:] for replica in replicas), key=lambda last: last[-1:], default=()
-        ),
+        leaders=_recent_leaders([replica.leaders for replica in replicas]),
         storage="" if spec.storage is None else spec.storage.display_path,
         moved=spec.moved or ("" if spec.storage is None else spec.storage.moved),
         may_lose=tolerated_node_losses(reachable_memories, spec.memories),
@@ -102,6 +100,19 @@ def collect_status(name: str, spec: ActorSpec, log_directory: LogDirectory, memb
         transport_reason=log_directory.segments.shares[0].transport_reason or "the actor runs on one node",
         nodes=nodes,
     )
+
+
+def _recent_leaders(histories: list[tuple[tuple[float, int], ...]]) -> tuple[tuple[float, int], ...]:
+    """Return the last leader changes from the longest history that ends with the latest leader.
+
+    Each replica notes its own time of a change, so the latest time can be that of one which has just restarted.
+    """
+    histories = [history for history in histories if history]
+    if not histories:
+        return ()
+    _, leader = max(history[-1] for history in histories)
+    current = (history[-MAX_LISTED_LEADERS:] for history in histories if history[-1][1] == leader)
+    return max(current, key=lambda history: (len(history), history[-1]))
 
 
 def _failures_of(name: str, spec: ActorSpec, responsive: Collection[str]) -> tuple[Failure, ...]:

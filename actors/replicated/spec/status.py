@@ -203,7 +203,7 @@ class Status(msgspec.Struct, frozen=True):
         replicas: the status of each replica, by the name of its Ray actor; None for a replica that does not respond.
         joined: the pids of the other processes that hold a replica because they have joined the actor.
         leaders: the most recent leader changes, each as the Unix time in seconds and the new leader's process id. They
-            come from the replica that has seen the latest change.
+            come from a replica that has seen the latest change.
         storage: the directory or bucket in which the actor is stored; empty if the actor ends with its Ray cluster.
         pool: the name of the pool whose processes, log and storage the actor shares; empty for a stand-alone actor.
         moved: why the actor was moved out of its pool; empty if it never was.
