@@ -19,6 +19,7 @@ ALLOWED = [
     ("actors/replicated/replica/message_calls.py", "Ray keeps only the text of a task's traceback"),
     ("actors/ray_support/cluster.py", "older versions of Ray have no class for an authentication error"),
     ("actors/ray_support/cluster.py", "Ray reports a node that did not start in time as a plain Exception"),
+    ("actors/ray_support/cluster.py", "Ray reports a version mismatch as a plain RuntimeError"),
     ("clusters/files.py", "a hint about networkx's own API is cut from its message"),
     ("replication/carry_over/migration.py", "asyncio reports a missing event loop as a plain RuntimeError"),
     ("replication/serde/calls.py", "a stored result has only the name of an exception that cannot be pickled"),
