@@ -216,6 +216,11 @@ class Gateway:
         if (replica := self._replica) is not None:
             replica.hand_over()
 
+    @ray_method(concurrency_group=CALLS_GROUP, max_task_retries=0)  # type: ignore[untyped-decorator]
+    def announce_stop(self) -> None:
+        """Notify the replicas on this node that the actor is being stopped, so that the leader's end is no failover."""
+        self._log_directory.mark_stopping()
+
     @ray_method(concurrency_group=CALLS_GROUP)  # type: ignore[untyped-decorator]
     def try_upgrade(self, arguments: bytes, state: bytes, timeout: float) -> int | bytes | str:
         """Dry-run an upgrade of a snapshot on this node. Return the new state's digest, an exception or a reason.

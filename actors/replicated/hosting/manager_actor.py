@@ -422,6 +422,7 @@ class ActorManager(Gateway):
         self._jobs.stopped = True
         if not self._log_directory.removed and self._log_directory.taken_over:
             publish_takeover(self._spec.birth)
+        self._log_directory.mark_stopping()
         with self._jobs.creation_lock:
             stop_helper_actors(self._name)
         self._log_directory.remove()

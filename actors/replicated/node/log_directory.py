@@ -193,6 +193,16 @@ class LogDirectory:
         """Whether another cluster now owns the actor."""
         return (self.path / "elsewhere").exists()
 
+    def mark_stopping(self) -> None:
+        """Record that the actor's processes are about to be stopped, one after another."""
+        with contextlib.suppress(OSError):  # nothing may prevent the stop, and only a log message depends on this
+            (self.path / "stopping").touch()
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether the actor is being stopped, or has been."""
+        return (self.path / "stopping").exists() or self.removed
+
     def check_available(self) -> None:
         """Raise an error if no replica will ever respond through this directory again.
 

@@ -111,6 +111,7 @@ class Incarnation:
         self._loaded_machines = [] if machine is None else [machine]
         self.running = True
         self._actor_name = spec.name or spec.kind
+        self._log_dir = log_dir
         self._on_diverged_leader = on_diverged_leader
         self.error: Exception | None = None
         with contextlib.ExitStack() as self._resources:
@@ -264,7 +265,7 @@ class Incarnation:
         self.omega.wake()
         self.socket.ring()
         self._on_leader_change(self.omega.leader, had_leader)
-        if had_leader and self.omega.leader == self.replica_id.process:
+        if had_leader and self.omega.leader == self.replica_id.process and not self._log_dir.is_stopping:
             logger.warning("failover of %r: the replica with pid %d leads it now", self._actor_name, os.getpid())
 
     @cached_property

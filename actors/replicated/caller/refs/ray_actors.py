@@ -39,17 +39,15 @@ def stop_helper_actors(name: str, manager: Any = None) -> None:
             one's Ray actors are left alone. Pass `NO_MANAGER` if the name was free.
     """
     # Stop the replicas first, because one that is still starting would report its missing memories as an error.
-    for suffix, final_method in (r"/replica-\d+", "replicas"), (r"/memory-\d+", "stop"):
+    for suffix, final_method in (r"/replica-\d+", "announce_stop"), (r"/memory-\d+", "stop"):
         actors = list(actors_of(name, suffix).values())
         # Check after the listing, so that no delay of this process can make it list a newer actor's parts unnoticed.
         if manager is not None and actors_of(name, "").get(name, manager) != manager:
             return
-        if actors:  # wait with a timeout, because some of them may be on a lost node
-            ray.wait(
-                [getattr(actor, final_method).remote() for actor in actors],
-                num_returns=len(actors),
-                timeout=SHUTDOWN_TIMEOUT_S,
-            )
+        # A replica that an earlier release has left behind lacks its method.
+        calls = [getattr(actor, final_method).remote() for actor in actors if hasattr(actor, final_method)]
+        if calls:  # wait with a timeout, because some of them may be on a lost node
+            ray.wait(calls, num_returns=len(calls), timeout=SHUTDOWN_TIMEOUT_S)
         for actor in actors:
             ray.kill(actor)
     end_children(name)
