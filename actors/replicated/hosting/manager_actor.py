@@ -5,7 +5,8 @@ Creating an actor with `Inventory.remote()` takes these steps:
 2. `create_actor` starts an `ActorManager` under the actor's name. A concurrent creator gets the existing one.
 3. The manager creates the memories, which are the log's copies: in a local `LogDirectory`, or on several nodes through
    a `MemoryPlacement`.
-4. The manager starts the other replicas (`ReplicaHost`), and hosts the first leader itself.
+4. The manager hosts the first leader. `create_actor` starts the other replicas (`ReplicaHost`) in parallel with the
+   manager, unless a restore or an RDMA device may fail. Then the manager starts them.
 5. `create_actor` fetches the spec from the gateways and returns an `ActorRef`, which the caller's `Handle` wraps.
 
 A pool has a manager like any other actor.
