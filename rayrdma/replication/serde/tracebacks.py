@@ -99,9 +99,14 @@ def _notes(error: BaseException) -> list[str]:
     return [*(getattr(error, "__notes__", None) or ())]
 
 
+def _is_plumbing(module: str) -> bool:
+    """Return whether a module's frames say nothing about the user's code. Those of contextlib only pass errors on."""
+    return module.startswith("rayrdma.") or module == "contextlib"
+
+
 def _frames(error: BaseException) -> Iterator[str]:
     """Yield an error's frames in this process, and then those in the processes from which it came."""
-    frames = [each for each in walk_tb(error.__traceback__) if not module_of(each[0]).startswith("rayrdma.")]
+    frames = [each for each in walk_tb(error.__traceback__) if not _is_plumbing(module_of(each[0]))]
     omitted = range(MAX_FRAMES // 2, len(frames) - MAX_FRAMES // 2)
     for index, (frame, number) in enumerate(frames):
         if index not in omitted:
