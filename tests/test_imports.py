@@ -175,6 +175,7 @@ def test_what_the_simulator_runs_does_no_io() -> None:
         **{f"replication/coroutines/event_loop/{name}.py": {"asyncio"} for name in ("loop", "refusals", "tasks")},
         **{f"replication/coroutines/{name}.py": {"asyncio"} for name in ("call_table", "comparison", "scheduler")},
         "replication/coroutines/later_uses.py": {"asyncio"},  # to recognize a sleep
+        **{f"replication/coroutines/{name}.py": {"asyncio"} for name in ("cancellation", "completions")},  # or a queue
         "replication/coroutines/dropping.py": {"asyncio"},  # to release locks and queues
         **{f"replication/coroutines/frames/{name}.py": {"asyncio"} for name in ("patch_releases", "stand_ins")},
         "replication/coroutines/upgrade.py": {"asyncio"},  # to recognize a timeout

@@ -20,6 +20,8 @@ FORMAT_WITH_CALLS = 5
 """Release 0.3.0. Methods can call Ray and other actors, and digests cover large results and whole arrays."""
 FORMAT_WITH_STEPS = 6
 """Release 0.4.0. Methods can call steps, and pickles follow the serializers that are registered with Ray."""
+FORMAT_WITH_CANCEL_TREES = 7
+"""Release 0.5.0. A cancellation reaches all the work that only the cancelled coroutine waits for."""
 
 KEY_SUFFIX = b"\1"
 """Ends each new key. Release 0.4.0 ignores the number, and would replay a key of 32 bytes under the rules of 0.3.0."""

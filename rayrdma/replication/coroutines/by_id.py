@@ -18,12 +18,10 @@ from rayrdma.replication.coroutines.protocol import (
     CallSuspended,
 )
 from rayrdma.replication.coroutines.scheduler import TOO_MANY_CALLS, Scheduler
-from rayrdma.replication.coroutines.waiting import awaited_future, awaited_reference, is_awaited, with_awaited_tasks
 from rayrdma.replication.serde.calls import pack_exception
 from rayrdma.replication.serde.values import dump
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.methods import async_method
-from rayrdma.replication.state_machine.outbox_records import Withdrawal
 
 
 def call_with_id(
@@ -79,19 +77,5 @@ def cancel_by_id(machine: ActorMachine, scheduler: Scheduler, call_id: str) -> s
     task = task_with_id(scheduler, call_id)
     if task is None:
         return ""
-    loop = scheduler.loop
-    _, *awaited = with_awaited_tasks(task)
-    # A task group cancels its tasks although its body does not await them, so any of these waits may end.
-    waits = [awaited_future(each) for _, each in sorted(loop.tasks.items()) if awaited_reference(each) is not None]
-    with loop.running(scheduler):
-        scheduler.abort(task, ON_REQUEST)
-        loop.run_until_idle()
-        for each in awaited:  # `asyncio.wait` passes no cancellation on
-            if not (each.done() or each.cancelling() or is_awaited(each)):
-                scheduler.abort(each, ON_REQUEST)
-                loop.run_until_idle()
-    references = {future.object_ref.name: future.object_ref for future in waits if future.cancelled()}
-    for name, reference in references.items():
-        if not reference.answer and all(waiter.done() for waiter in reference.waiters):  # no other task needs it
-            machine.outgoing.append(Withdrawal(name, False))
+    scheduler.cancel_tree(task)
     return "cancelled" if task.cancelled() else "finished" if task.done() else "cancelling"

@@ -176,9 +176,9 @@ class CommandLayer(ActorMachine):
     def _reference_roots(self) -> list[Any]:
         return [self.value, self.scheduler and self.scheduler.loop]
 
-    def _withdraw(self, name: str) -> None:
+    def _withdraw(self, name: str, is_recursive: bool = False) -> None:
         if self.scheduler is not None:
-            self.scheduler.withdraw(self._addresses[0], name)
+            self.scheduler.withdraw(self._addresses[0], name, is_recursive)
 
     def on_outside_call(self) -> None:
         if self.scheduler is not None:

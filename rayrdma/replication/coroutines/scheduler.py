@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable
+from contextlib import nullcontext
 from decimal import setcontext
+from functools import partial
 from typing import Any
 from weakref import proxy
 
 from msgspec.structs import replace
 
 from rayrdma.model.errors import UsageError
+from rayrdma.replication.consensus.formats import FORMAT_WITH_CANCEL_TREES
 from rayrdma.replication.consensus.interface import CodeUnavailable, Moment
 from rayrdma.replication.consensus.invariants import InvariantBroken
 from rayrdma.replication.coroutines.call_table import (
@@ -24,6 +27,7 @@ from rayrdma.replication.coroutines.call_table import (
     CallTable,
     FailedCall,
 )
+from rayrdma.replication.coroutines.cancellation import cancel_tree
 from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.coroutines.event_loop.refusals import refusal_in
 from rayrdma.replication.coroutines.event_loop.tasks import Task, close_coroutine, state_of
@@ -215,13 +219,25 @@ class Scheduler:
             if failure is not None and not self.predates_steps():  # a release has not logged who fetched what
                 self.table.unfetched[ticket] = failure
 
-    def withdraw(self, sender: Receiver, name: str) -> None:
-        """Cancel the suspended call that another actor knows by this name."""
+    def withdraw(self, sender: Receiver, name: str, is_recursive: bool) -> None:
+        """Cancel the suspended call that another actor knows by this name. The last argument is as in `Withdrawal`."""
         tickets = [ticket for ticket, reply in self.table.replies.items() if reply == (sender, name)]
         self.drop_deferred(tickets, "its caller has cancelled it")
         for task in _found(self.calls, tickets):
-            if not call_record(task).cancelled_because:
+            if call_record(task).cancelled_because:  # a second cancellation would interrupt its cleanup
+                continue
+            if is_recursive:
+                self.cancel_tree(task)
+            else:
                 self.abort(task, "its caller has cancelled it")
+
+    def cancel_tree(self, task: Task) -> None:
+        """Cancel a task on an operator's request, with all that it awaits in this actor and in others."""
+        machine = self._machine
+        is_whole = machine.moment.format >= FORMAT_WITH_CANCEL_TREES
+        # A withdrawal is executed like an ordinary method, for which the loop is already running.
+        with self.loop.running(self) if self.loop.host is None else nullcontext():
+            cancel_tree(self.loop, task, partial(self.abort, reason=ON_REQUEST), machine.outgoing, is_whole)
 
     def on_outside_call(self) -> None:
         """Record that the running task has made a ``.remote()`` call, or has called a blocking step."""

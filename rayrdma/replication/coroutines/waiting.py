@@ -68,14 +68,3 @@ def awaited_tasks(task: Task, stack: list[FrameType]) -> list[Task]:
     for future in futures:  # the loop appends the parts of each gather
         futures += () if isinstance(future, Task) else getattr(future, "_children", ())
     return sorted({each for each in futures if isinstance(each, Task) and not each.done()}, key=hash)
-
-
-def with_awaited_tasks(task: Task) -> list[Task]:
-    """Return a task, followed by all that it awaits directly or through others."""
-    found = [task]
-    seen = {task}
-    for each in found:  # the loop appends to the list
-        new = [other for other in awaited_tasks(each, stack_of(each)) if other not in seen]
-        seen.update(new)
-        found += new
-    return found

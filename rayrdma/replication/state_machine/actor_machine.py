@@ -251,7 +251,7 @@ class ActorMachine:
             self.fill_references(name, answer)
             self.outgoing.append(Settlement(name, answer))
 
-    def _withdraw(self, name: str) -> None:
+    def _withdraw(self, name: str, is_recursive: bool = False) -> None:
         """Execute `WITHDRAW`. Without an event loop, the call has already finished."""
 
     def on_outside_call(self) -> None:

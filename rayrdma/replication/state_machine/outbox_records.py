@@ -145,10 +145,15 @@ class OutsideCall(msgspec.Struct, array_like=True):
 
 
 class Withdrawal(Record, frozen=True):
-    """A record of ``ray.cancel`` on the `OutsideCall` of this name."""
+    """A record of ``ray.cancel`` on the `OutsideCall` of this name.
+
+    Attributes:
+        is_recursive: whether a replicated actor must also cancel all that the call awaits, as for ``rayrdma cancel``.
+    """
 
     name: str
     is_forced: bool
+    is_recursive: bool = False
 
 
 class Settlement(Record, frozen=True):

@@ -138,7 +138,9 @@ class OutsideCalls:
         self.news.append(CallNews(call.name))
         if call.is_held or call.receiver.plain:
             return self._release([call])  # later calls may have waited behind it
-        return [(call.receiver, Message(WITHDRAW, pack((call.name,))))]
+        # A release has sent only the name, and its replay must put the same message into the outbox.
+        arguments = (call.name, True) if withdrawal.is_recursive else (call.name,)
+        return [(call.receiver, Message(WITHDRAW, pack(arguments)))]
 
     def _release(self, affected: list[OutsideCall]) -> list[tuple[Receiver, Message]]:
         """Release what can start in the queues of some calls, and return the messages among that."""

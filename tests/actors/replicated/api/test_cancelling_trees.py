@@ -1,0 +1,111 @@
+"""``cancel_call`` ends all that a call awaits, at every level and however it waits."""
+
+import asyncio
+
+import pytest
+import ray
+
+import rayrdma
+from rayrdma import cancel_call, list_calls
+
+pytestmark = pytest.mark.world
+
+
+async def directly(reference):
+    await reference
+
+
+async def in_wait(reference):
+    await asyncio.wait([asyncio.ensure_future(reference)])
+
+
+async def in_as_completed(reference):
+    for each in asyncio.as_completed([reference]):
+        await each
+
+
+async def beside_a_groups_body(reference):
+    async with asyncio.TaskGroup() as group:
+        group.create_task(in_wait(reference))
+        await asyncio.Event().wait()
+
+
+async def with_its_own_cancel(reference):
+    try:
+        await reference
+    except asyncio.CancelledError:
+        ray.cancel(reference)
+        raise
+
+
+async def shielded(reference):
+    await asyncio.shield(reference)
+
+
+class Link:
+    def __init__(self):
+        self.has_cleaned_up = False
+
+    async def forward(self, wait, others):
+        next_wait = directly if wait is with_its_own_cancel else wait  # which would pass it on by itself
+        try:
+            await (wait(others[0].forward.remote(next_wait, others[1:])) if others else asyncio.Event().wait())
+        finally:
+            self.has_cleaned_up = True
+
+    async def give_up(self, others):
+        reference = others[0].forward.remote(directly, others[1:])
+        await asyncio.sleep(1)
+        ray.cancel(reference)
+
+    def is_clean(self):
+        return self.has_cleaned_up
+
+
+def create_chain(length):
+    return [rayrdma.replicated(replicas=2)(Link).options(name=f"link-{index}").remote() for index in range(length)]
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("wait", [directly, in_wait, in_as_completed, beside_a_groups_body, with_its_own_cancel])
+def test_a_cancellation_reaches_every_level(simulated_cluster, wait):
+    first, *others = chain = create_chain(4)
+    first.forward.options(call_id="root").remote(wait, others)
+    simulated_cluster.advance(1)
+    assert list_calls(others[-1])
+    assert cancel_call(first, "root").state == "cancelled"
+    simulated_cluster.advance(1)
+    assert [link.is_clean() for link in chain] == [True] * 4
+    assert [list_calls(link) for link in others] == [[]] * 3
+    for status in (link.status() for link in chain):
+        assert (status.tasks.failed, status.messages.due, bool(status.nondeterministic)) == (0, 0, False)
+
+
+@pytest.mark.slow
+def test_a_cancellation_continues_after_a_restore(simulated_cluster):
+    first, *others = create_chain(3)
+    first.forward.options(call_id="root").remote(in_as_completed, others)
+    simulated_cluster.advance(1)
+    cancel_call(first, "root")
+    simulated_cluster.restart()
+    first.is_clean()
+    simulated_cluster.advance(10)
+    assert [link.is_clean() for link in others] == [True, True]
+
+
+@pytest.mark.slow
+def test_a_shield_ends_the_tree(simulated_cluster):
+    first, *others = chain = create_chain(2)
+    first.forward.options(call_id="root").remote(shielded, others)
+    simulated_cluster.advance(1)
+    cancel_call(first, "root")
+    simulated_cluster.advance(1)
+    assert [link.is_clean() for link in chain] == [True, False]
+
+
+@pytest.mark.slow
+def test_a_methods_own_cancel_ends_only_the_call_that_it_names(simulated_cluster):
+    first, *others = create_chain(3)
+    first.give_up(others)
+    simulated_cluster.advance(1)
+    assert [link.is_clean() for link in others] == [True, False]
