@@ -20,7 +20,7 @@ from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef, find_runni
 from rayrdma.actors.replicated.caller.refs.exit_snapshots import snapshot_at_exit
 from rayrdma.actors.replicated.caller.refs.pooled_ref import PooledRef, PoolRef, pool_of
 from rayrdma.actors.replicated.directory.lookup import DIRECTORY, find_pooled, open_pool
-from rayrdma.actors.replicated.directory.name_lock import NameLock, NameLockLost
+from rayrdma.actors.replicated.directory.name_lock import MoveLock, NameLock, NameLockLost
 from rayrdma.actors.replicated.directory.pool_registry import (
     LOOKUP_RETRY_TIMEOUT_S,
     POOL_GONE_ERRORS,
@@ -240,4 +240,5 @@ def leave_pool_for_modules(ref: ActorRef) -> ActorRef | None:
             convert_to_stand_alone(pool, export)
     except EnvironmentProblem:
         return None
-    return leave_pool(ref, MISSING_MODULE_REASON)
+    with MoveLock(ref.spec.origin):
+        return leave_pool(ref, MISSING_MODULE_REASON)

@@ -23,6 +23,7 @@ from rayrdma.actors.ray_support.nodes import actor_names, this_job
 from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef, find_global_actor, find_running_actor
 from rayrdma.actors.replicated.caller.refs.pooled_ref import POOLED_ACTOR_ID_DIGITS, PooledRef, PoolRef, pool_of
 from rayrdma.actors.replicated.code.bundle import NO_CODE, ClassCode
+from rayrdma.actors.replicated.directory.name_lock import MoveLock
 from rayrdma.actors.replicated.directory.namespaces import resolve_namespace
 from rayrdma.actors.replicated.directory.pool_registry import (
     LOOKUP_RETRY_TIMEOUT_S,
@@ -393,6 +394,11 @@ class ClusterDirectory:
     ) -> OutboxDispatcher:
         """Start the outbox dispatcher of a replica."""
         return OutboxDispatcher(find_receiver, outboxes, calls, log_directory, spec)
+
+    def wait_for_moving_caller(self, actor_id: str) -> None:
+        """Return once no live caller is moving this member out of its pool."""
+        with MoveLock(actor_id):
+            pass
 
     def start_pool_controller(
         self,

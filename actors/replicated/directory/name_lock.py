@@ -137,6 +137,12 @@ class UpgradeLock(NameLock):
         time.sleep(UPGRADE_POLL_INTERVAL_S)
 
 
+class MoveLock(NameLock):
+    """Held, by actor id, by a caller that moves a member out of its pool and into its own job."""
+
+    _KEY_PREFIX = b"move "
+
+
 def _with_ray_client(step: Callable[[], None]) -> Callable[[], None]:
     """Make a background job use this thread's Ray Client. With ``allow_multiple``, other threads have none."""
     if not ray_client.is_connected():

@@ -40,6 +40,9 @@ class Directory(Protocol):
     def find_receiver(self, receiver: Receiver, sender: ActorSpec) -> object:
         """Return the reference of an actor, which is restored if necessary, or None if it is gone for good."""
 
+    def wait_for_moving_caller(self, actor_id: str) -> None:
+        """Return once no live caller is moving this member out of its pool."""
+
     def start_pool_controller(
         self, name: str, spec: ActorSpec, home: str, stop_pool: Callable[[], None], is_active: Callable[[], bool]
     ) -> None:

@@ -7,7 +7,7 @@
 If a call would harm the pool, the leader has already committed `START_MOVE` in its place.
 
 Every step is idempotent, so a restarted pool controller or the next cluster can repeat it. If the stand-alone actor has
-been stopped by then, only `FINISH_MOVE` is repeated (``persistence/interrupted_moves.py``). There are no locks.
+been stopped by then, only `FINISH_MOVE` is repeated (``persistence/interrupted_moves.py``).
 """
 
 from __future__ import annotations

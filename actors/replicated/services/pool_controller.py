@@ -50,8 +50,6 @@ MIN_MOVE_BACKOFF_S, MAX_MOVE_BACKOFF_S = 1.0, 60.0
 """The first and the maximum delay before a failed move is retried. The delay doubles after each failure."""
 MISSING_MODULE_REASON = "its pool's processes lack a module that another job has"
 """The reason recorded when a caller moves a member out itself. Pools store this text, so it must not change."""
-CALLER_MOVE_GRACE_S = 5.0
-"""How long the controller leaves a move with the reason `MISSING_MODULE_REASON` to the caller that began it."""
 MOVED_CHECK_INTERVAL_S = 1.0
 """The interval between checks of whether the actors that have moved out are still running."""
 MOVE_JOB = "move out of the pool"
@@ -149,12 +147,11 @@ class PoolController:
             if (outline := self._pool.call(EXPORT_MEMBER, actor_id, False)) is None:
                 return
             reason = read_export(outline)[0].leaves
-            if reason == MISSING_MODULE_REASON and backoff == MIN_MOVE_BACKOFF_S:
-                backoff = CALLER_MOVE_GRACE_S
-            elif free_ram_bytes() < MIN_FREE_RAM_BYTES:
+            if reason == MISSING_MODULE_REASON:  # processes that the controller starts would lack the module too
+                self._directory.wait_for_moving_caller(actor_id)
+            if free_ram_bytes() < MIN_FREE_RAM_BYTES:
                 raise EnvironmentProblem(f"its node has less than {MIN_FREE_RAM_BYTES >> 20} MB of free memory")
-            else:
-                move_out(self._directory, self._pool, actor_id, reason or TOO_LARGE_REASON)
+            move_out(self._directory, self._pool, actor_id, reason or TOO_LARGE_REASON)
         except Exception as error:  # after any error the member's record stays in the pool, and the move is retried
             self._on_move_failed(actor_id, error)
         self._move_retries[actor_id] = monotonic() + backoff, min(2 * backoff, MAX_MOVE_BACKOFF_S)
