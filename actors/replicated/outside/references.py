@@ -20,11 +20,12 @@ from rayrdma.actors.replicated.outside.answers import NotReady, as_task_error, f
 from rayrdma.actors.replicated.outside.context import is_loading_for_ray, outside_method
 from rayrdma.actors.replicated.outside.shared_puts import put_once
 from rayrdma.model.errors import UsageError
+from rayrdma.replication.consensus.formats import FORMAT_WITH_STEPS
 from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.serde.calls import error_in, unpack
 from rayrdma.replication.serde.references import INPUTS, PENDING, RAY_REDUCERS, SET_ASIDE, Reference
 from rayrdma.replication.state_machine.context import current_context, in_replicated_method
-from rayrdma.replication.state_machine.outbox_records import names_step
+from rayrdma.replication.state_machine.outbox_records import LostWaiter, names_step
 
 ID_BYTES = 28
 """The size of Ray's ids of objects."""
@@ -103,6 +104,8 @@ class DurableRef(Reference, ray.ObjectRef):  # type: ignore[misc]
                 self.waiters.pop()
             future.object_ref = self  # type: ignore[attr-defined]
             self.waiters.append(future)
+            if names_step(self.target):
+                future.add_done_callback(on_end_of_wait, context=loop.context.copy())  # type: ignore[attr-defined]
         return future.__await__()
 
     def as_future(self, _internal: bool = False) -> asyncio.Future[Any]:
@@ -168,6 +171,15 @@ class DurableRef(Reference, ray.ObjectRef):  # type: ignore[misc]
         if self._unseen_error and not is_expected and os.environ.get("RAY_IGNORE_UNHANDLED_ERRORS") != "1":
             text = "Unhandled error (suppress with 'RAY_IGNORE_UNHANDLED_ERRORS=1') in %s: %s"
             logger.error(text, self.target, self._unseen_error)
+
+
+def on_end_of_wait(future: Any) -> None:
+    """Record that the wait for a step was cancelled, if it was (rule S5). Stored frames name this function."""
+    ref = future.object_ref
+    context = current_context()
+    # The record would change the names of the later calls in a command that a release has logged.
+    if future.cancelled() and not ref.answer and context.moment.format > FORMAT_WITH_STEPS:
+        context.outgoing.append(LostWaiter(ref.name))
 
 
 async def awaited_result(ref: DurableRef) -> Any:

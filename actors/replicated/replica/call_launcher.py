@@ -19,6 +19,7 @@ from rayrdma.actors.replicated.common.scheduler import NEVER, Job
 from rayrdma.actors.replicated.outside.answers import failure
 from rayrdma.actors.replicated.outside.shared_puts import SharedPuts
 from rayrdma.actors.replicated.outside.submission import NO_RESULT, submit, unknown_outcome
+from rayrdma.actors.replicated.replica.abandoned_steps import AbandonedSteps
 from rayrdma.actors.replicated.replica.call_code import CallCode
 from rayrdma.actors.replicated.replica.call_settler import CallKey, CallSettler
 from rayrdma.actors.replicated.replica.directory_protocol import Directory
@@ -73,7 +74,8 @@ class CallLauncher:
         self._supervisor = supervisor
         self._holders = HolderWatch(supervisor, self.settler, directory)
         self._step_thread = StepThread(supervisor.spec.origin, code)
-        self._step_workers = StepWorkers(supervisor, self.settler, code)
+        self._abandoned = AbandonedSteps(supervisor, self._cancel_abandoned)
+        self._step_workers = StepWorkers(supervisor, self.settler, code, self._abandoned)
         self._puts = SharedPuts()
         self._queue: deque[Due] = deque()
         self._withheld: dict[Due, None] = {}  # the calls of actors that have diverged, in order and with slot 0
@@ -172,6 +174,7 @@ class CallLauncher:
             self._withheld.clear()
             self._orphans.clear()
             self._orphans_by_route.clear()
+            self._abandoned.begin_term(self._term)
             self._term_began_at = monotonic()
             self._enqueue(slot, (key for key, _ in self.settler.pending_calls() if key not in released), released)
         self._requeue_withheld(slot)
@@ -183,6 +186,14 @@ class CallLauncher:
         for key in keys:
             if (call := self.settler.find(key)) is not None:  # otherwise its command was rolled back
                 self._queue.append(Due(slot, *key, call.is_held, call.is_cancelled, key in released))
+                if call.has_lost_waiter and not call.is_cancelled:
+                    self._abandoned.watch(call.name)
+
+    def _cancel_abandoned(self, names: list[str]) -> None:
+        """Cancel some steps once the state that lacks their references is stored, and start those that are kept."""
+        slot = self._executed_slot
+        self._queue.extend(Due(slot, "", name, False, is_cancelled=True, is_own_release=False) for name in names)
+        self._start_due()
 
     def _has_diverged(self, sender: str) -> bool:
         return sender in self._supervisor.incarnation.executor.verifier.differences

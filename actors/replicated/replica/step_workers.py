@@ -4,6 +4,9 @@ The steps of one version of the code share a worker, so one that kills it takes 
 a second worker is a *suspect*. The suspects of each lost worker are halved, and each half gets a new worker, until the
 culprit is alone. Only a worker that a step has lost alone counts against it.
 
+Nothing can stop the thread of a cancelled step, except the end of its process. A worker with too many of them is
+*retired*: it gets no more steps, and is ended once those that are still wanted have finished.
+
 Threads and locks: everything runs under the replica's lock, except the receipt of answers. The callbacks on Ray's
 threads only store their results and wake a job.
 """
@@ -27,6 +30,7 @@ from rayrdma.actors.replicated.common.fork_hooks import forks
 from rayrdma.actors.replicated.common.scheduler import NEVER, Job
 from rayrdma.actors.replicated.outside.answers import failure
 from rayrdma.actors.replicated.outside.options import Variables, environment_option
+from rayrdma.actors.replicated.replica.abandoned_steps import AbandonedSteps
 from rayrdma.actors.replicated.replica.call_code import CallCode
 from rayrdma.actors.replicated.replica.call_settler import CallKey, CallSettler, Flight
 from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
@@ -39,6 +43,8 @@ MAX_LOST_WORKERS = 3
 """A step fails once it has lost this many workers alone."""
 MAX_SUSPECT_WORKERS = 4
 """How many workers with suspects run at once for one version."""
+MAX_ABANDONED_STEPS = 1024
+"""A worker is retired once this many cancelled steps keep running in it."""
 CANCEL_TIMEOUT_S = 30.0
 """A worker that does not take a cancellation within this time is replaced, because a step blocks its event loop."""
 CHECK_INTERVAL_S = 1.0
@@ -60,6 +66,7 @@ class StepRun:
 
     Attributes:
         lost_workers: how many workers it has lost while no other step could be the cause.
+        cancelled_at: the monotonic time at which its worker was asked to cancel it; infinite if it was not.
     """
 
     key: CallKey
@@ -67,6 +74,12 @@ class StepRun:
     call: OutsideCall
     is_repeat: bool = False
     lost_workers: int = 0
+    cancelled_at: float = math.inf
+
+    @property
+    def is_cancelled(self) -> bool:
+        """Whether its worker was asked to cancel it."""
+        return self.cancelled_at < math.inf
 
 
 @dataclass(eq=False)
@@ -74,8 +87,7 @@ class Worker:
     """A step worker.
 
     Attributes:
-        runs: the steps that it was sent, and has not answered.
-        has_abandoned_steps: whether it has had a step that was cancelled, which may still be running.
+        runs: the steps that it was sent, and has not answered. A cancelled step answers when it has ended.
         error: why it is lost; None while it is not.
         deadline: the monotonic time by which it must have taken a cancellation.
     """
@@ -84,14 +96,19 @@ class Worker:
     actor: Any
     runs: dict[StepRun, None] = field(default_factory=dict)
     has_started: bool = False
-    has_abandoned_steps: bool = False
+    is_retired: bool = False
     error: BaseException | None = None
     deadline: float = math.inf
 
     @property
     def capacity(self) -> int:
         """How many more steps it can be sent now."""
-        return MAX_RUNNING_STEPS - len(self.runs) if self.has_started and self.error is None else 0
+        is_open = self.has_started and self.error is None and not self.is_retired
+        return MAX_RUNNING_STEPS - len(self.runs) if is_open else 0
+
+    def uncancelled_runs(self) -> list[StepRun]:
+        """Return those of its steps that it was not asked to cancel."""
+        return [run for run in [*self.runs] if not run.is_cancelled]
 
 
 class SentGroup(NamedTuple):
@@ -105,10 +122,13 @@ class SentGroup(NamedTuple):
 class StepWorkers:
     """The step workers of one replica. Ray ends them with its process."""
 
-    def __init__(self, supervisor: ReplicaSupervisor, settler: CallSettler, code: CallCode) -> None:
+    def __init__(
+        self, supervisor: ReplicaSupervisor, settler: CallSettler, code: CallCode, abandoned: AbandonedSteps
+    ) -> None:
         self._supervisor = supervisor
         self._settler = settler
         self._code = code
+        self._abandoned = abandoned
         self._workers: list[Worker] = []
         self._queues: dict[WorkerKind, deque[StepRun]] = {}
         self._start_error = ""
@@ -155,19 +175,30 @@ class StepWorkers:
     def _send_queued(self) -> None:
         for worker in self._workers if self._knows_pending_steps() else ():
             queue = self._queues.get(worker.kind)
-            runs = {}
-            while queue and worker.capacity:
-                run = queue.popleft()
-                if self._settler.find(run.key) is None:  # an earlier leader has delivered its answer meanwhile
-                    self._settler.flights.pop(run.key, None)
-                elif self._is_wanted(run):
-                    runs[run.call.name] = run
-                    worker.runs[run] = None
-            if runs:
+            if queue and (runs := self._take_startable(queue, worker.capacity)):
+                worker.runs.update(dict.fromkeys(runs.values()))
                 group = SentGroup(worker, next(self._numbers), runs)
                 steps = {name: _step_call(run.call) for name, run in runs.items()}
                 self._request(worker, "start", (group.number, steps), partial(self._receive, group))
         self._queues = {kind: queue for kind, queue in self._queues.items() if any(map(self._is_wanted, queue))}
+
+    def _take_startable(self, queue: deque[StepRun], limit: int) -> dict[str, StepRun]:
+        """Remove up to ``limit`` steps that may start from a queue, and return them by the names of their calls."""
+        runs: dict[str, StepRun] = {}
+        in_doubt = []
+        while queue and len(runs) < limit:
+            run = queue.popleft()
+            call = self._settler.find(run.key)
+            if call is None:  # an earlier leader has delivered its answer meanwhile
+                self._settler.flights.pop(run.key, None)
+            elif not self._is_wanted(run):
+                continue
+            elif call.has_lost_waiter and not self._abandoned.is_kept(call.name):  # it may be abandoned (S5)
+                in_doubt.append(run)
+            else:
+                runs[call.name] = run
+        queue.extendleft(reversed(in_doubt))
+        return runs
 
     def _send_cancellations(self, worker: Worker, runs: list[StepRun]) -> None:
         self._request(worker, "cancel", ([run.call.name for run in runs],), partial(self._on_response, worker))
@@ -230,21 +261,32 @@ class StepWorkers:
 
     def _check(self, worker: Worker) -> None:
         """Cancel a worker's unwanted steps, and remove it if it is lost, blocked or no longer needed."""
-        unwanted = [run for run in [*worker.runs] if not self._is_wanted(run)]
+        now = monotonic()
+        unwanted = [run for run in worker.uncancelled_runs() if not self._is_wanted(run)]
         for run in unwanted:
-            worker.runs.pop(run, None)
-            worker.has_abandoned_steps = True
-        if worker.deadline < monotonic():
+            run.cancelled_at = now
+        # A step that has only just been cancelled may be about to end.
+        abandoned = sum(run.cancelled_at + CHECK_INTERVAL_S <= now for run in [*worker.runs])
+        if abandoned >= MAX_ABANDONED_STEPS and not worker.is_retired:
+            logger.warning(
+                "%d cancelled steps still run, so their worker is replaced; give their I/O a timeout", abandoned
+            )
+            worker.is_retired = True
+        if worker.deadline < now:
             logger.warning("an async step blocks its worker, which is replaced; make it a def step, and use .remote()")
             self._remove(worker)
         elif worker.error is not None or not self._is_needed(worker):
             self._remove(worker)
         elif unwanted:
-            worker.deadline = min(worker.deadline, monotonic() + CANCEL_TIMEOUT_S)
+            worker.deadline = min(worker.deadline, now + CANCEL_TIMEOUT_S)
             self._send_cancellations(worker, unwanted)
 
     def _is_needed(self, worker: Worker) -> bool:
-        if worker.runs or worker.kind in self._queues:
+        if worker.uncancelled_runs():
+            return True
+        if worker.is_retired:
+            return False
+        if worker.kind in self._queues:
             return True
         return self._supervisor.is_leader and worker.kind == self._kind_of("")  # it keeps the steps' connections
 
@@ -260,8 +302,8 @@ class StepWorkers:
 
     def _repeat_steps(self, worker: Worker) -> None:
         """Queue the steps of a removed worker again, except one that has lost too many workers alone."""
-        runs = [*worker.runs]
-        if len(runs) == 1 and not worker.has_abandoned_steps:
+        runs = worker.uncancelled_runs()
+        if len(runs) == len(worker.runs) == 1:
             runs[0].lost_workers += 1
         suspects = []
         for run in runs:
@@ -278,7 +320,7 @@ class StepWorkers:
 
     def _add_worker(self, kind: WorkerKind) -> None:
         """Start a worker, unless there is one of its kind, or its suspects must wait for their turn."""
-        kinds = [each.kind for each in self._workers]
+        kinds = [each.kind for each in self._workers if not each.is_retired]
         same_version = [each for each in kinds if each._replace(suspects=kind.suspects) == kind]
         suspect_workers = sum(each.suspects > 0 for each in same_version)
         if kind in kinds or (kind.suspects and suspect_workers >= MAX_SUSPECT_WORKERS):

@@ -12,4 +12,6 @@ Rules:
     S4  Awaiting an ``async def`` step, or ``step.remote()``, is an outside call under rules O1 to O3. It runs in a
         *step worker*, which the leader owns. It runs again only if the leader or the worker is lost before its result
         is logged, and fails after three workers that it has lost alone. Cancellation is best effort.
+    S5  A step is *abandoned* once a wait for it was cancelled, and nothing in the actor refers to it any more. The
+        leader then cancels it, so it is neither started nor repeated. Its thread may continue, but delays no step.
 """

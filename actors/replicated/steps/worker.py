@@ -11,6 +11,7 @@ import inspect
 import sys
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from contextvars import Context
 from functools import cached_property, lru_cache, partial
 from typing import Any, TypeAlias
@@ -74,7 +75,8 @@ class StepWorker:
         return answers
 
     def _finish(self, group: Group, call: str, name: str, task: asyncio.Task[bytes]) -> None:
-        self._running.pop(call, None)
+        if self._running.get(call) is task:  # a later attempt may have started while this one's thread hung
+            del self._running[call]
         self._puts.release_unused()
         try:
             group.answers[call] = task.result()
@@ -92,17 +94,23 @@ class StepWorker:
             kwargs = {key: await _value_of(each) for key, each in kwargs.items()}
             if inspect.iscoroutinefunction(function):
                 return pack_result(name, await function(*args, **kwargs))
-            loop = asyncio.get_running_loop()
-            async with self._thread_permits:
-                return await loop.run_in_executor(self._threads, Context().run, _run_def, name, function, args, kwargs)
+            return await self._run_in_thread(partial(_run_def, name, function, args, kwargs))
         except (SystemExit, KeyboardInterrupt) as error:  # these would stop the event loop
             return pack_error(name, error)
+
+    async def _run_in_thread(self, run: Callable[[], bytes]) -> bytes:
+        async with self._thread_permits:
+            answer = asyncio.get_running_loop().run_in_executor(self._threads, Context().run, run)
+            with suppress(asyncio.CancelledError):
+                await asyncio.shield(answer)
+        # A cancelled step gives up its permit, but answers only when it ends, so that the leader knows what still runs.
+        return await answer
 
     async def cancel(self, calls: list[str]) -> None:
         """Cancel the steps of some calls, if they are running. A thread runs to its end all the same."""
         for call in calls:
             if call in self._running:
-                self._running[call].cancel()
+                self._running.pop(call).cancel()
 
     @cached_property
     def _functions(self) -> StepFunctions:

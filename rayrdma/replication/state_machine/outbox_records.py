@@ -116,6 +116,7 @@ class OutsideCall(msgspec.Struct, array_like=True):
         is_cancelled, is_forced: whether ``ray.cancel`` was called, and with ``force=True``.
         answer: the result from a replicated actor, which has yet to reach the references.
         holder: the replicated actor in which the call is suspended.
+        has_lost_waiter: whether it is a step, and a coroutine was cancelled while it awaited that step (S5).
     """
 
     receiver: Receiver
@@ -132,6 +133,7 @@ class OutsideCall(msgspec.Struct, array_like=True):
     is_forced: bool = False
     answer: bytes = b""
     holder: Receiver | None = None
+    has_lost_waiter: bool = False
 
     @property
     def is_step(self) -> bool:
@@ -156,6 +158,12 @@ class Withdrawal(Record, frozen=True):
     is_recursive: bool = False
 
 
+class LostWaiter(Record, frozen=True):
+    """A record that a coroutine was cancelled while it awaited the step of this `OutsideCall`."""
+
+    name: str
+
+
 class Settlement(Record, frozen=True):
     """A record that the references of the `OutsideCall` of this name have got its answer."""
 
@@ -163,7 +171,7 @@ class Settlement(Record, frozen=True):
     answer: bytes
 
 
-CallChange: TypeAlias = OutsideCall | Withdrawal | Settlement
+CallChange: TypeAlias = OutsideCall | Withdrawal | LostWaiter | Settlement
 Outgoing: TypeAlias = Timer | Cancellation | CallChange | str
 """An entry in the list of messages that a running method has sent or cancelled.
 

@@ -29,6 +29,7 @@ from rayrdma.replication.serde.inputs import with_inputs
 from rayrdma.replication.state_machine.outbox_records import (
     WITHDRAW,
     CallChange,
+    LostWaiter,
     Message,
     OutsideCall,
     Receiver,
@@ -107,6 +108,10 @@ class OutsideCalls:
             return self._release([change])
         call = self.pending.get(change.name)
         if call is None:
+            return []
+        if isinstance(change, LostWaiter):
+            call.has_lost_waiter = True
+            self.news.append(CallNews(call.name))
             return []
         return self._settle(call, change.answer) if isinstance(change, Settlement) else self._cancel(call, change)
 
