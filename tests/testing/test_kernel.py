@@ -112,3 +112,11 @@ def test_a_function_without_a_simulated_counterpart_is_refused():
 def test_waiting_when_nothing_can_run_raises():
     with simulated(), pytest.raises(UsageError, match="nothing can run: the test waits for an event"):
         threading.Event().wait()
+
+
+def test_a_starved_thread_runs_late_and_accounts_for_its_wait():
+    with simulated() as kernel:
+        kernel.process.max_cpu_wait_s = 0.2
+        kernel.sleep(1)
+        assert 1.1 <= kernel.now <= 1.2
+        assert kernel.current.cpu_wait_ns == pytest.approx(kernel.now_ns - 10**9, abs=10)

@@ -243,6 +243,21 @@ def test_all_actors_exit_after_the_head_is_lost():
         assert not world.ray.actor_processes()
 
 
+def test_a_head_that_returns_restarts_the_actors_that_have_died_meanwhile():
+    with simulated(2) as world:
+        actor = start(world, node=1, max_restarts=1, max_task_retries=1)
+        time.sleep(1)
+        world.ray.stop_head()
+        assert not head.head().is_reachable()
+        assert ray.get(actor.add.remote(1)) == [1]
+        world.kernel.kill(world.ray.actor_processes()["plain"])
+        time.sleep(DECLARED_DEAD_S)
+        assert not world.ray.actor_processes()
+        world.ray.restart_head()
+        assert ray.get(actor.add.remote(2)) == [2]
+        assert len(nodes.addresses()) == 2
+
+
 def test_a_new_cluster_is_empty_and_has_a_new_connection():
     with simulated() as world:
         call, before = start(world).sleep.remote(10), nodes.connection()

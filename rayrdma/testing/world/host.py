@@ -43,6 +43,7 @@ class Host:
         self._kernel = kernel
         self._shared_memory = SharedMemory(kernel)
         self._real_pid = _real_getpid()
+        self._without_memory: set[Node] = set()
 
     def install(self, linker: Linker) -> None:
         """Replace the framework's system calls."""
@@ -60,7 +61,7 @@ class Host:
         linker.replace(os, "uname", lambda: os.uname_result(("Linux", f"node-{kernel.process.node.index}", "", "", "")))
         linker.replace(os, "cpu_count", lambda: CPU_COUNT)
         linker.allow(os, "geteuid", "getuid", "strerror", "fsencode", "fsdecode", "fspath")
-        linker.substitute(bytes_available, lambda usable_share=1.0: MEMORY_BYTES)
+        linker.substitute(bytes_available, self._bytes_available)
         linker.substitute(private_bytes, lambda: 0)
         linker.substitute(trust_ray_user, lambda: None)
         linker.substitute(check_usable_for_actors, _no_device)
@@ -68,7 +69,7 @@ class Host:
         linker.substitute(omega.is_process_dead, lambda pid: self._local_process(pid) is None)
         linker.substitute(omega.is_process_running, self._is_running)
         linker.substitute(omega.pid_namespace, lambda: f"{kernel.process.node}/{kernel.process.node.boot_ns}")
-        linker.substitute(run_queue_waits_ns, lambda pid: {})
+        linker.substitute(run_queue_waits_ns, self._run_queue_waits_ns)
         linker.substitute(RobustMutex, _Mutexes(kernel))
 
         # A simulated process never forks or exits normally, and the interpreter's heap and hooks belong to the test.
@@ -94,9 +95,20 @@ class Host:
         """Make every allocation in a node's shared memory fail with ENOSPC, or succeed again."""
         self._shared_memory.fill(node, full)
 
+    def fill_memory(self, node: Node, full: bool = True) -> None:
+        """Make a node report that it has no free memory, or enough again. No allocation fails."""
+        (self._without_memory.add if full else self._without_memory.discard)(node)
+
     def close(self) -> None:
         """Remove the shared memory of all nodes. Call this after `Kernel.close`."""
         self._shared_memory.close()
+
+    def _bytes_available(self, usable_share: float = 1.0) -> int:
+        return 0 if self._kernel.process.node in self._without_memory else MEMORY_BYTES
+
+    def _run_queue_waits_ns(self, pid: int) -> dict[str, int]:
+        process = self._local_process(pid)
+        return {} if process is None else {str(fiber.ident): fiber.cpu_wait_ns for fiber in process.fibers}
 
     def _local_process(self, pid: int) -> Process | None:
         process = self._kernel.processes.get(pid)

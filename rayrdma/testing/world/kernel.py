@@ -69,11 +69,13 @@ class Process:
         main: the first fiber. The process outlives its fibers, and ends only through `Kernel.kill`.
         state: per-process data of the world's parts, each under a key of its own.
         on_exit: callbacks that run when the process dies. They must not block.
+        max_cpu_wait_s: for how long a ready fiber may have to wait for a CPU, as beside a busy program.
     """
 
     def __init__(self, pid: int, node: Node, name: str, environ: dict[str, str]) -> None:
         self.pid, self.node, self.name, self.environ = pid, node, name, environ
         self.alive, self.paused = True, False
+        self.max_cpu_wait_s = 0.0
         self.main: Fiber | None = None
         self.fibers: dict[Fiber, None] = {}
         self.state: dict[object, Any] = {}
@@ -123,6 +125,7 @@ class Fiber:
     Attributes:
         waits_for: what the fiber is blocked on, in words.
         finished: wakes when the fiber's function has returned or raised.
+        cpu_wait_ns: the total time for which the fiber was ready, but `Process.max_cpu_wait_s` kept it from running.
         state: per-thread data of the world's parts, each under a key of its own.
     """
 
@@ -131,6 +134,8 @@ class Fiber:
         self.greenlet: Any = None
         self.blocked = self.done = self.timed_out = False
         self.waits_for = ""
+        self.cpu_wait_ns = 0
+        self.has_waited_for_cpu = False  # since it last ran
         self.interruption: BaseException | None = None
         self.finished = WaitQueue()
         self.state: dict[object, Any] = {}
@@ -417,6 +422,17 @@ class Kernel:
             except BaseException as error:
                 self._record_crash("a timer of the simulation", error)
 
+    def _wait_for_cpu(self, fiber: Fiber) -> None:
+        """Keep a ready fiber off the CPU for a while. As in Linux, the wait is accounted when it ends."""
+        delay_s = self.random.uniform(0.5, 1.0) * fiber.process.max_cpu_wait_s
+
+        def end() -> None:
+            fiber.cpu_wait_ns += int(delay_s * 1e9)
+            fiber.has_waited_for_cpu = True
+            self.ready.append(fiber)
+
+        self.call_later(delay_s, end)
+
     def _step(self) -> None:
         """Fire the timers that are due, then run one ready fiber until it stops."""
         timers, ready = self._timers, self.ready
@@ -431,7 +447,10 @@ class Kernel:
         fiber = ready.pop(int(self.random.random() * len(ready)) if len(ready) > 1 else 0)
         if fiber.process.alive and fiber.process.paused:
             fiber.process.deferred.append(fiber)
+        elif fiber.process.max_cpu_wait_s and not fiber.has_waited_for_cpu:
+            self._wait_for_cpu(fiber)
         elif fiber.process.alive:
+            fiber.has_waited_for_cpu = False
             self._make_current(fiber)
             self.switches += 1
             self.digest = (self.digest * 31 + fiber.ident + self.now_ns) & 0xFFFFFFFF

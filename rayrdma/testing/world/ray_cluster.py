@@ -75,6 +75,25 @@ class SimulatedRay:
             for actor in store.actors.values():
                 actor.abandon()
 
+    def stop_head(self) -> None:
+        """End the head's process but keep its state, as Redis does, until `restart_head`."""
+        if self._store is not None and self._store.process.alive:
+            self._store.held = []
+            self._kernel.kill(self._store.process)
+
+    def restart_head(self) -> None:
+        """Undo `stop_head`, unless the cluster or the head's node has been lost since."""
+        store = self._store
+        if store is None or store.held is None or not store.process.node.up:
+            return
+        store.process = self._kernel.spawn_process(store.process.node, "gcs_server")
+        self._network.listen(store.process, HEAD_PORT)
+        for ray_node in store.nodes:  # the new process has not seen any node fail a health check
+            ray_node.last_seen = self._kernel.now
+        held, store.held = store.held, None
+        for action in held:
+            action()
+
     def has_member(self, node: Node) -> bool:
         """Return whether a node has a running raylet that the head has not declared dead."""
         ray_node = self._membership(node)

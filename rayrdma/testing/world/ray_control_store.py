@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Protocol
 
 from ray.exceptions import RaySystemError
@@ -31,7 +32,7 @@ class RegisteredActor(Protocol):
 
 
 class ControlStore:
-    """Ray's control store (GCS), from the start of a cluster to its shutdown. It has no fault tolerance.
+    """Ray's control store (GCS), from the start of a cluster to its shutdown.
 
     Attributes:
         process: the process on the head node that listens at `address`.
@@ -39,6 +40,7 @@ class ControlStore:
         actors: the actors that are not dead, by namespace and name.
         values: the key-value store, by namespace and key.
         running: whether the cluster has not been shut down. Its head may be lost nevertheless.
+        held: the messages that wait for a head that will return, as one with Redis does; None unless it is away.
     """
 
     def __init__(self, kernel: Kernel, messenger: Messenger, process: Process) -> None:
@@ -48,6 +50,7 @@ class ControlStore:
         self.actors: dict[tuple[str, str], RegisteredActor] = {}
         self.values: dict[tuple[bytes, bytes], bytes] = {}
         self.running = True
+        self.held: list[Callable[[], object]] | None = None
 
     def is_reachable(self, node: Node) -> bool:
         """Return whether the head would respond to a request from this node."""
@@ -56,12 +59,18 @@ class ControlStore:
 
     def send_to_head(self, node: Node, deliver: Callable[[], object]) -> None:
         """Send a message from a node to the head. It is lost if the head is."""
-        self.messenger.send(node, self.process.node, lambda: self.process.alive and deliver())
+        self.messenger.send(node, self.process.node, partial(self._on_head, deliver))
 
     def send_from_head(self, node: Node, deliver: Callable[[], object]) -> None:
         """Send a message from the head to a node, unless the head is lost."""
+        self._on_head(partial(self.messenger.send, self.process.node, node, deliver))
+
+    def _on_head(self, action: Callable[[], object]) -> None:
+        """Do something now if the head is up, later if it is away, and never if it is lost."""
         if self.process.alive:
-            self.messenger.send(self.process.node, node, deliver)
+            action()
+        elif self.held is not None:
+            self.held.append(action)
 
 
 class Worker:

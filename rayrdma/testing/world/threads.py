@@ -6,10 +6,12 @@ import _thread
 import concurrent.futures
 import os
 import queue
+import sys
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
+from types import FrameType
 from typing import Any, Self
 
 from rayrdma.testing.world.kernel import Fiber, Kernel, WaitQueue
@@ -303,6 +305,10 @@ def install(kernel: Kernel, linker: Linker) -> None:
     def start_new_thread(function: Callable[..., object], args: tuple[object, ...]) -> int:
         return kernel.spawn(kernel.process, partial(function, *args), function.__name__).ident
 
+    def current_frames() -> dict[int, FrameType]:
+        """Return the innermost frame of each other thread of this process that has started."""
+        return {fiber.ident: fiber.greenlet.gr_frame for fiber in kernel.process.fibers if fiber.greenlet.gr_frame}
+
     def per_fiber(value: object) -> object:
         """Give a declared subclass of ``threading.local`` the simulated base class."""
         if not isinstance(value, threading.local):
@@ -320,6 +326,7 @@ def install(kernel: Kernel, linker: Linker) -> None:
     linker.replace(threading, "current_thread", lambda: thread_of(kernel.current))
     linker.replace(threading, "main_thread", lambda: thread_of(kernel.process.main))
     linker.replace(_thread, "start_new_thread", start_new_thread)
+    linker.substitute(sys._current_frames, current_frames)  # only where a module has imported it by name
     linker.replace(queue, "SimpleQueue", partial(SimpleQueue, kernel))
     linker.replace(concurrent.futures, "Future", partial(Future, kernel))
     linker.replace(concurrent.futures, "ThreadPoolExecutor", partial(ThreadPoolExecutor, kernel))
