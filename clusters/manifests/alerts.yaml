@@ -80,8 +80,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A background job of {{ $labels.object }} has been failing for five minutes"
-          description: "`rayrdma status` names the job and its cause."
+          summary: "A background job of {{ $labels.object }} has been failing, or its calls stuck, for five minutes"
+          description: "`rayrdma status` names the job and its cause. `rayrdma calls` lists a call that blocks the actor."
       - alert: RayrdmaWorkflowFailed
         # The count is part of the actor's state, so it continues in another series when the reporting process changes.
         expr: >-

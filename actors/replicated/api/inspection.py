@@ -19,6 +19,7 @@ from rayrdma.actors.replicated.directory.lookup import find_running
 from rayrdma.actors.replicated.directory.namespaces import resolve_namespace
 from rayrdma.actors.replicated.directory.pool_registry import describe_running_actors
 from rayrdma.actors.replicated.directory.ray_proxy import withdraw_proxy
+from rayrdma.actors.replicated.hosting.status_collection import collect_blocked_calls
 from rayrdma.actors.replicated.outside.step_context import forbid_own_actor
 from rayrdma.actors.replicated.spec.names import full_name
 from rayrdma.model.errors import UsageError
@@ -59,6 +60,7 @@ def list_calls(actor: Handle | str, *, retained: int = RETAINED_CALLS, timeout: 
     """Return an actor's waiting calls and tasks, its last 100 uncollected failures, and its retained calls.
 
     The oldest comes first. The actor keeps working meanwhile, so the entries are from slightly different times.
+    If an async method or a task has blocked the actor for 5 seconds, only its entry has a location.
 
     Args:
         actor: the actor's handle, or the name of a running actor.
@@ -70,6 +72,16 @@ def list_calls(actor: Handle | str, *, retained: int = RETAINED_CALLS, timeout: 
     if not (type(retained) is int and 0 <= retained < 1 << 63):
         raise UsageError(f"retained must be a number of calls, such as 1000, not {retained!r:.60}")
     reader = _Reader(actor, timeout)
+    try:
+        listed = _read_calls(reader, retained)
+    except GetTimeoutError:
+        # A call that never yields keeps all reads waiting, and that is when the operator needs its id.
+        if not (listed := collect_blocked_calls(reader.router.ref.name, retained)):
+            raise
+    return sorted(listed, key=lambda call: call.started or call.ended or math.inf)
+
+
+def _read_calls(reader: _Reader, retained: int) -> list[CallInfo]:
     ids = [*dict.fromkeys(reader.query(list[str], "ids", retained) or ())]
     calls: list[CallInfo] = []
     parts: set[str] = set()
@@ -78,8 +90,7 @@ def list_calls(actor: Handle | str, *, retained: int = RETAINED_CALLS, timeout: 
         described, their_parts = reader.query(tuple[list[CallInfo], list[str]], "page", *page) or ([], [])
         calls += described
         parts.update(their_parts)
-    listed = reader.with_versions([call for call in calls if call.id not in parts])
-    return sorted(listed, key=lambda call: call.started or call.ended or math.inf)
+    return reader.with_versions([call for call in calls if call.id not in parts])
 
 
 def describe_call(

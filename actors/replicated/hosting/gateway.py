@@ -52,6 +52,7 @@ from rayrdma.actors.replicated.spec.status import (
 )
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.consensus.interface import CodeUnavailable
+from rayrdma.replication.inspection.records import CallInfo
 from rayrdma.transports.service import FrameHandler
 from rayrdma.transports.tcp import TcpServer
 from rayrdma.version import FORMAT, VERSION
@@ -254,7 +255,14 @@ class Gateway:
     def failures(self) -> list[Failure]:
         """Return the background jobs that are failing in this process."""
         replica = self._replica
-        return local_failures(self._spec.origin) + ([] if replica is None else replica.reporter.member_failures())
+        of_replica = [] if replica is None else replica.reporter.member_failures() + replica.reporter.stuck_work()
+        return local_failures(self._spec.origin) + of_replica
+
+    @ray_method(concurrency_group=CALLS_GROUP, max_task_retries=0)  # type: ignore[untyped-decorator]
+    def blocked_calls(self, retained: int) -> list[CallInfo]:
+        """Return the result of `list_calls` if one of the calls blocks the leader in this process; otherwise none."""
+        replica = self._replica
+        return [] if replica is None else replica.reporter.blocked_calls(retained)
 
     @ray_method(concurrency_group=STATUS_GROUP)  # type: ignore[untyped-decorator]
     def status(self, members: str = "") -> Status:

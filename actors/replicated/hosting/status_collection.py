@@ -10,12 +10,14 @@ import ray
 from ray.exceptions import ActorUnschedulableError, GetTimeoutError, RayActorError
 
 from rayrdma.actors.process.omega import is_process_dead
+from rayrdma.actors.ray_support.head import head
 from rayrdma.actors.ray_support.nodes import actors_of, addresses, draining
 from rayrdma.actors.replicated.caller.refs.ray_actors import gateways_of
 from rayrdma.actors.replicated.node.log_directory import LogDirectory
 from rayrdma.actors.replicated.node.port_check import probe_port
 from rayrdma.actors.replicated.node.transport import VERBS
 from rayrdma.actors.replicated.replica.journaler import JOURNAL_JOB
+from rayrdma.actors.replicated.replica.status_stuck import STUCK_JOB
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
 from rayrdma.actors.replicated.spec.job_environment import missing_variables_warning
 from rayrdma.actors.replicated.spec.status import (
@@ -28,6 +30,7 @@ from rayrdma.actors.replicated.spec.status import (
     Status,
     tolerated_node_losses,
 )
+from rayrdma.replication.inspection.records import CallInfo
 from rayrdma.transports.verbs.here import RDMA_JOB
 
 STATUS_RESPONSE_TIMEOUT_S = 1.0
@@ -76,7 +79,7 @@ def collect_status(name: str, spec: ActorSpec, log_directory: LogDirectory, memb
         and len(reachable_memories) == len(usable_nodes) == len(spec.machines)
         and _has_enough_replicas(spec, replicas, log_directory)
         and not any(replica.has_diverged for replica in replicas)
-        and not any(failure.job == JOURNAL_JOB or failure.job.startswith(RDMA_JOB) for failure in failures)
+        and not any(failure.job in (JOURNAL_JOB, STUCK_JOB) or failure.job.startswith(RDMA_JOB) for failure in failures)
     )
     return Status(
         name=name,
@@ -157,9 +160,20 @@ def query_replicas(name: str, spec: ActorSpec, members: str = "") -> dict[str, l
 
 def collect_failures(actors: Iterable[Any]) -> tuple[Failure, ...]:
     """Return the background jobs that are failing in these Ray actors, skipping those that do not respond."""
-    calls = [actor.failures.options(max_task_retries=0).remote() for actor in actors]
+    return tuple(_concatenated([actor.failures.options(max_task_retries=0).remote() for actor in actors]))
+
+
+def collect_blocked_calls(name: str, retained: int) -> list[CallInfo]:
+    """Return an actor's calls and tasks if one of them blocks its leader; otherwise an empty list."""
+    gateways = gateways_of(name).values() if head().is_reachable() else ()
+    calls = _concatenated([gateway.blocked_calls.remote(retained) for gateway in gateways])
+    return [*{call.id: call for call in calls}.values()]  # a deposed leader may be blocked too
+
+
+def _concatenated(calls: list[ray.ObjectRef]) -> list[Any]:
+    """Return the items of the lists that these calls return in time."""
     ray.wait(calls, num_returns=len(calls), timeout=STATUS_RESPONSE_TIMEOUT_S)
-    return tuple(failure for call in calls for failure in _response_if_ready(call) or ())
+    return [item for call in calls for item in _response_if_ready(call) or ()]
 
 
 def _response_if_ready(call: ray.ObjectRef) -> list[Any] | None:

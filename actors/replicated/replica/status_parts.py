@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import collections
 import inspect
-import sys
 from collections.abc import Callable
 from inspect import unwrap
 from itertools import pairwise
 from pathlib import Path
+from sys import _current_frames
 from threading import Thread
 from traceback import walk_stack
 from types import FrameType
@@ -132,21 +132,28 @@ def pool_status(pool: Pool, members: str, delivery_error: DeliveryErrorLookup) -
 
 
 def describe_running_method(thread: Thread) -> str:
-    """Return a message that names the actor's running method and its current line, or an empty string if none runs.
+    """Return a message that names the actor's running method and its current line, or an empty string if none runs."""
+    if (frame := running_method(thread)) is None:
+        return ""
+    return f"all calls wait for {frame.f_code.co_qualname}, at {frame.f_code.co_filename}:{frame.f_lineno}"
+
+
+def running_method(thread: Thread) -> FrameType | None:
+    """Return the outermost frame of the actor's running method or task, if there is one.
 
     The stack of ``thread`` is searched first, and then those of the other threads.
     """
-    frames = sys._current_frames()
+    frames = _current_frames()
     runners = unwrap(ActorMachine.execute).__code__, Scheduler.call_sync.__code__, STEP_CODE
     for ident in sorted(frames, key=lambda ident: ident != thread.ident):
         stack = list(walk_stack(frames[ident]))
         # A thread that is installing a snapshot is only catching up, so do not report it as a slow method.
         if any(frame.f_code is ReplicaState.install.__code__ for frame, _ in stack):
             continue
-        for (frame, line), (caller, _) in pairwise(stack):
+        for (frame, _), (caller, _) in pairwise(stack):
             if caller.f_code in runners and not _is_replication_code(frame):
-                return f"all calls wait for {frame.f_code.co_qualname}, at {frame.f_code.co_filename}:{line}"
-    return ""
+                return frame
+    return None
 
 
 def _is_replication_code(frame: FrameType) -> bool:

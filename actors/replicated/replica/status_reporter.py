@@ -23,11 +23,13 @@ from rayrdma.actors.replicated.replica.status_parts import (
     task_status,
     with_older_calls,
 )
+from rayrdma.actors.replicated.replica.status_stuck import STUCK_JOB, blocked_calls, describe_stuck_work
 from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
 from rayrdma.actors.replicated.spec.status import ALL_MEMBERS, NOT_PARTICIPATING, Failure, ReplicaStatus, local_failures
 from rayrdma.replication.consensus.interface import BackgroundCall
 from rayrdma.replication.consensus.sessions import Sessions
 from rayrdma.replication.executor.follower import Follower
+from rayrdma.replication.inspection.records import CallInfo
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.steady_clock import monotonic
@@ -120,6 +122,15 @@ class StatusReporter:
             copied_bytes=incarnation.executor.copied_bytes.copy(),
             version=version,
         )
+
+    def stuck_work(self) -> list[Failure]:
+        """Return one failure if this replica leads and its work is stuck; otherwise none."""
+        cause = describe_stuck_work(self._supervisor)
+        return [Failure(STUCK_JOB, cause, os.getpid())] if cause else []
+
+    def blocked_calls(self, retained: int) -> list[CallInfo]:
+        """Return what `status_stuck.blocked_calls` does."""
+        return blocked_calls(self._supervisor, retained)
 
     def member_failures(self) -> list[Failure]:
         """Return the background jobs of a pool's members that are failing in this process."""

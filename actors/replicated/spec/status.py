@@ -209,10 +209,12 @@ class Status(msgspec.Struct, frozen=True):
         moved: why the actor was moved out of its pool; empty if it never was.
         may_lose: how many more nodes, whichever they are, the actor can lose and stay available; -1 if it has already
             lost too many.
-        whole: whether the actor is healthy: it has a leader, all its nodes, log copies and replicas, and a storage that
-            accepts calls. A draining node does not count, and neither does a replica that has diverged.
+        whole: whether the actor is healthy: it has a leader, all its nodes, log copies and replicas, a storage that
+            accepts calls, and no stuck work. A draining node does not count, and neither does a replica that has
+            diverged.
         lacks: a description of the nodes that the actor needs to replace lost or drained ones; empty if it needs none.
-        failures: the background jobs that are failing, in the actor's processes and in the calling process.
+        failures: the background jobs that are failing, in the actor's processes and in the calling process. Work is
+            listed as stuck once a method has blocked the actor, or a coroutine's timer has been due, for 5 seconds.
         transport: how the replicas reach the copies of the log: "shm", "tcp" or "verbs".
         transport_reason: why the actor uses that transport.
         nodes: the log copies and replicas on each node, in the order of ``machines``.

@@ -101,6 +101,10 @@ class LogClock:
         """Return the log time cheaply, without checking the wall clock or recording an outage."""
         return self.elapsed() + self._offset
 
+    def unresponsive_ns(self) -> int:
+        """Return how long ago the replica last ran its loop or was idle. Any thread may call this."""
+        return self.elapsed() - max(self._alive_at, self._sampled_at)
+
     def stamp(self, last_time: int) -> tuple[int, int]:
         """Return the log time and outage for a new batch, as `read` does, and start timing its wait for a quorum."""
         now = self.elapsed()

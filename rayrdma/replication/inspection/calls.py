@@ -37,11 +37,44 @@ from rayrdma.replication.serde.values import load_own
 
 MAX_SHOWN_RESULT_BYTES = 1 << 18
 MAX_SHOWN_WAITS = 3
+BLOCKS_THE_ACTOR = "nothing: it is running, and blocks the actor"
 
 
 def read_calls(scheduler: Scheduler | None, arguments: bytes) -> bytes:
     """Execute `SHOW_CALLS`. The result is None for an actor without an event loop."""
     return respond(lambda query, *args: None if scheduler is None else _QUERIES[query](scheduler, *args), arguments)
+
+
+def list_while_blocked(scheduler: Scheduler, running: Task, frame: FrameType, retained: int) -> list[CallInfo]:
+    """Return a whole listing on another thread, while a task runs in ``frame`` and keeps all reads waiting.
+
+    That task may continue at any time, so this does not look into the other tasks' frames.
+    """
+    families = scheduler.roots().values()
+    parts = {task for _, *descendants in families for task in descendants if not given_name(task)}
+    # Cancelling the root ends the work that a part belongs to.
+    culprit = next((family[0] for family in families if running in family and running in parts), running)
+    calls = []
+    for call_id in dict.fromkeys(_ids(scheduler, retained)):
+        task = task_with_id(scheduler, call_id)
+        if task is culprit:
+            calls.append(replace(_entry(scheduler, task), awaits=BLOCKS_THE_ACTOR, location=_location(frame)))
+        elif task is not None and task not in parts:
+            calls.append(replace(_entry(scheduler, task), awaits=f"the actor, which {scheduler.id_of(culprit)} blocks"))
+        elif task is None and (call := _without_task(scheduler, call_id)) is not None:
+            calls.append(_brief(call))
+    return calls
+
+
+def _entry(scheduler: Scheduler, task: Task) -> CallInfo:
+    """Return what is known of an unfinished task without its frames."""
+    state = CANCELLING if task.number in scheduler.table.aborted else WAITING
+    started = None if task.began is None else task.began.time_ns / 1e9
+    return CallInfo(scheduler.id_of(task), state, task.label, given_name(task), started)
+
+
+def _brief(call: CallInfo) -> CallInfo:
+    return replace(call, error=shortened(call.error, MAX_ENTRY_CHARS), traceback="")
 
 
 def _ids(scheduler: Scheduler, retained: int) -> list[str]:
@@ -65,7 +98,7 @@ def _page(scheduler: Scheduler, *ids: str) -> tuple[list[CallInfo], list[str]]:
             calls.append(wait.summary())
             parts.update(map(scheduler.id_of, wait.parts))
         elif (call := _without_task(scheduler, call_id)) is not None:
-            calls.append(replace(call, error=shortened(call.error, MAX_ENTRY_CHARS), traceback=""))
+            calls.append(_brief(call))
     return calls, sorted(parts)
 
 
@@ -139,13 +172,8 @@ class _Wait:
 
     def summary(self) -> CallInfo:
         """Return the task's entry in a listing. Its version is empty if it is the actor's present one."""
-        task = self._task
-        return CallInfo(
-            self._scheduler.id_of(task),
-            CANCELLING if task.number in self._scheduler.table.aborted else WAITING,
-            task.label,
-            given_name(task),
-            None if task.began is None else task.began.time_ns / 1e9,
+        return replace(
+            _entry(self._scheduler, self._task),
             version=next(filter(None, (older_version(frame.f_code) for frame in self.stack)), ""),
             awaits=self._awaits[0] if len(self._awaits) == 1 else _counted(self._awaits),
             location=_location(self.stack[-1]) if self.stack else "",
