@@ -24,6 +24,7 @@ if TYPE_CHECKING:
         call_result,
         cancel_call,
         describe_call,
+        forget_calls,
         list_calls,
         show_state,
         stop_actor,
@@ -78,7 +79,7 @@ _MODULES = {
     "actors.replicated.api.errors": "CallCancelled HeadLost StateDiverged StateNotCopyable",
     "actors.replicated.api.inspection": (
         "CallFrame CallInfo StateView UnknownCall "
-        "call_result cancel_call describe_call list_calls show_state stop_actor"
+        "call_result cancel_call describe_call forget_calls list_calls show_state stop_actor"
     ),
     "actors.replicated.api.divergence": "accept_state",
     "actors.replicated.primitives.group": "Group Membership",
@@ -158,6 +159,7 @@ __all__ = [
     "call_result",
     "cancel_call",
     "describe_call",
+    "forget_calls",
     "list_calls",
     "show_state",
     "stop_actor",

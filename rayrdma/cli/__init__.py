@@ -19,7 +19,7 @@ import typer
 
 from rayrdma.cli.actors import resume, status
 from rayrdma.cli.host import bench, compare, doctor
-from rayrdma.cli.inspection import calls, cancel, show, stop
+from rayrdma.cli.inspection import calls, cancel, forget, show, stop
 from rayrdma.cli.output import Interrupted, warn
 from rayrdma.model.errors import EnvironmentProblem, NotWritten, RayrdmaError, UsageError
 from rayrdma.replication.serde.tracebacks import is_traceback
@@ -36,7 +36,7 @@ from .sweeps import sweep
 from .web import ui
 
 ACTOR_COMMANDS = (
-    *(status, calls, cancel, show, stop, ui, resume),
+    *(status, calls, cancel, forget, show, stop, ui, resume),
     *(ls, backup, restore, accept_replay, drop_coroutines, doctor),
 )
 LABORATORY_COMMANDS = (

@@ -1,4 +1,4 @@
-"""The commands that look into one running actor, or act on it: ``calls``, ``cancel``, ``show`` and ``stop``."""
+"""The commands for one running actor: ``calls``, ``cancel``, ``forget``, ``show`` and ``stop``."""
 
 from __future__ import annotations
 
@@ -79,6 +79,28 @@ def cancel(
     line = f"{call_id} {outcomes.get(call.state, f'was not cancelled, and is {call.state}')}"
     print_command_result(call, as_json, _printer(lambda _: [line]))
     return 0 if call.state in outcomes else BLOCKED
+
+
+def forget(
+    actor: ActorName,
+    call_ids: Annotated[list[str] | None, typer.Argument(metavar="ID...", help="Call ids of finished calls.")] = None,
+    older_than: Annotated[
+        float | None,
+        typer.Option(min=0, metavar="SECONDS", help="Instead of IDs, forget all calls that ended this long ago."),
+    ] = None,
+    as_json: AsJson = False,
+    address: RayAddressOption = None,
+    timeout: Timeout = 5.0,
+) -> None:
+    """Drop the kept results of call ids, to make room in an actor. A repeat of a forgotten id runs again."""
+    if bool(call_ids) == (older_than is not None):
+        raise typer.BadParameter("pass either IDs or --older-than; --older-than 0 forgets all finished calls")
+    from rayrdma.actors.replicated.api.inspection import forget_calls  # imported late: imports Ray
+
+    with _connected(address):
+        count = forget_calls(actor, call_ids or None, older_than=older_than, timeout=timeout)
+    line = f"forgot {count:,} {'call' if count == 1 else 'calls'}"
+    print_command_result({"name": actor, "forgotten": count}, as_json, _printer(lambda _: [line]))
 
 
 def show(

@@ -1,9 +1,9 @@
-"""Looks at an actor's calls and state, and acts on one call. These are functions, so that they hide no method."""
+"""Looks at an actor's calls and state, and acts on its calls. These are functions, so that they hide no method."""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, TypeVar
 
 from msgspec import msgpack
@@ -24,8 +24,8 @@ from rayrdma.actors.replicated.outside.step_context import forbid_own_actor
 from rayrdma.actors.replicated.spec.names import full_name
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import SHOW_CALLS, SHOW_STATE, TICK
-from rayrdma.replication.coroutines.named_calls import MAX_ID_CHARS
-from rayrdma.replication.coroutines.protocol import Tick, results_poll
+from rayrdma.replication.coroutines.named_calls import MAX_ID_CHARS, MAX_KEEP_S
+from rayrdma.replication.coroutines.protocol import ForgetCalls, Tick, results_poll
 from rayrdma.replication.inspection.records import CANCELLING, CallFrame, CallInfo
 from rayrdma.replication.inspection.state import StateView
 from rayrdma.replication.serde.calls import unpack
@@ -40,6 +40,7 @@ __all__ = [
     "call_result",
     "cancel_call",
     "describe_call",
+    "forget_calls",
     "list_calls",
     "show_state",
     "stop_actor",
@@ -128,8 +129,8 @@ def call_result(actor: Handle | str, call_id: str, *, timeout: float | None = No
         found = reader.query(tuple[int, bytes], "result", _checked(call_id))
         if found is None:
             raise UnknownCall(
-                f"{reader.name!r} keeps no result for {call_id!r}: it has expired, or no call had this call_id; "
-                "rayrdma calls lists the ids"
+                f"{reader.name!r} keeps no result for {call_id!r}: it has expired or was forgotten, or no call had "
+                "this call_id; rayrdma calls lists the ids"
             )
         ticket, result = found
         if not result:
@@ -172,6 +173,46 @@ def cancel_call(actor: Handle | str, call_id: str, *, force: bool = False, timeo
     except GetTimeoutError:
         raise GetTimeoutError(f"{reader.name!r} has not confirmed the cancellation; check with rayrdma calls") from None
     return reader.query(CallInfo, "details", call.id, False) or replace(call, state=state or "finished")
+
+
+def forget_calls(
+    actor: Handle | str,
+    call_ids: str | Iterable[str] | None = None,
+    *,
+    older_than: float | None = None,
+    timeout: float = TIMEOUT_S,
+) -> int:
+    """Drop the kept results of calls with a ``call_id``, and return their number. This works in a full actor too.
+
+    A later call with a forgotten id runs again, so forget only ids that no caller will repeat.
+
+    Args:
+        actor: the actor's handle, or the name of a running actor.
+        call_ids: one id, or several. Those that the actor does not keep are ignored.
+        older_than: instead of ids, forget every call that has ended at least this many seconds ago.
+        timeout: the seconds to wait for each response.
+    Raises:
+        UsageError: one of the ``call_ids`` is still running. Nothing is forgotten then.
+    """
+    request = _selected_calls(call_ids, older_than)
+    reader = _Reader(actor, timeout)
+    if reader.query(list[str], "named", "") is None:  # an actor without an event loop has no calls, and takes no tick
+        return 0
+    try:
+        return int(reader.router.call(TICK, Tick(forget_calls=request).args, {}, timeout, False))
+    except GetTimeoutError:
+        raise GetTimeoutError(f"{reader.name!r} has not confirmed what it forgot; check with rayrdma calls") from None
+
+
+def _selected_calls(call_ids: object, older_than: object) -> ForgetCalls:
+    if (call_ids is None) == (older_than is None):
+        raise UsageError("pass either the call ids to forget or older_than; older_than=0 forgets all finished calls")
+    if call_ids is not None:
+        is_collection = isinstance(call_ids, Iterable) and not isinstance(call_ids, str | bytes)
+        return ForgetCalls([*map(_checked, call_ids if is_collection else [call_ids])])  # type: ignore[call-overload]
+    if not (isinstance(older_than, int | float) and 0 <= older_than <= MAX_KEEP_S):
+        raise UsageError(f"older_than must be from 0 to {MAX_KEEP_S:,.0f} seconds, not {older_than!r:.60}")
+    return ForgetCalls(min_age_ns=int(older_than * 1e9))
 
 
 def show_state(actor: Handle | str, attribute: str = "", *, timeout: float = TIMEOUT_S) -> StateView:
@@ -228,7 +269,8 @@ def _handle_of(actor: object) -> Handle:
 
 
 def _checked(call_id: object) -> str:
-    if not (isinstance(call_id, str) and 0 < len(call_id) <= MAX_ID_CHARS):
+    is_text = isinstance(call_id, str) and call_id.encode(errors="replace").decode() == call_id
+    if not (is_text and 0 < len(str(call_id)) <= MAX_ID_CHARS):
         raise UnknownCall(f"{call_id!r:.60} is not an id; pass a string of 1 to {MAX_ID_CHARS} characters")
     return str(call_id)
 

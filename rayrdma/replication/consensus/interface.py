@@ -103,11 +103,21 @@ Call: TypeAlias = tuple[str, bytes, Moment]
 
 
 class StateTooLarge(UsageError):
-    """A state would take ``size`` bytes, which is more than the limit of ``max_bytes``."""
+    """A state would take ``size`` bytes, which is more than the limit of ``max_bytes``.
 
-    def __init__(self, size: int, max_bytes: int) -> None:
+    Args:
+        retained_bytes: the part of ``size`` that calls with a ``call_id`` take.
+    """
+
+    def __init__(self, size: int, max_bytes: int, retained_bytes: int = 0) -> None:
+        remedy = "remove data from it"
+        if 10 * retained_bytes >= size:  # the user does not see them among the actor's attributes
+            remedy = (
+                f"the kept results of call ids take {retained_bytes}, so drop some with rayrdma forget or "
+                "forget_calls, and lower keep_seconds"
+            )
         super().__init__(
-            f"the state would take {size} bytes, but the limit is {max_bytes}: remove data from it, or raise the "
+            f"the state would take {size} bytes, but the limit is {max_bytes}: {remedy}, or raise the "
             "limit, set by state_bytes, free memory, /dev/shm and, over RDMA, ulimit -l"
         )
 

@@ -1,4 +1,4 @@
-"""The commands that take an id: a call with a chosen one, and a cancellation (rules N1 to N3 in `named_calls`)."""
+"""The commands that take an id: they start a call, cancel it or forget it (rules N1 to N3 in `named_calls`)."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from rayrdma.replication.coroutines.protocol import (
     THROUGH_RAY,
     CallCancelled,
     CallSuspended,
+    ForgetCalls,
 )
 from rayrdma.replication.coroutines.scheduler import TOO_MANY_CALLS, Scheduler
 from rayrdma.replication.serde.calls import pack_exception
@@ -79,3 +80,11 @@ def cancel_by_id(machine: ActorMachine, scheduler: Scheduler, call_id: str) -> s
         return ""
     scheduler.cancel_tree(task)
     return "cancelled" if task.cancelled() else "finished" if task.done() else "cancelling"
+
+
+def forget_by_id(machine: ActorMachine, scheduler: Scheduler, request: ForgetCalls) -> int:
+    """Drop some finished calls with chosen ids, and return their number."""
+    named = scheduler.table.named
+    if request.min_age_ns is None:
+        return named.forget(request.ids)
+    return named.forget(named.ended_by(machine.moment.time_ns - request.min_age_ns))

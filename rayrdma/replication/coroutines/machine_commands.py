@@ -18,7 +18,7 @@ from rayrdma.replication.consensus.interface import (
     Call,
     Moment,
 )
-from rayrdma.replication.coroutines.by_id import call_with_id, cancel_by_id
+from rayrdma.replication.coroutines.by_id import call_with_id, cancel_by_id, forget_by_id
 from rayrdma.replication.coroutines.call_table import CallTable
 from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.coroutines.event_loop.tasks import Task
@@ -128,6 +128,8 @@ class CommandLayer(ActorMachine):
             tick = read_tick(args[0])
             if tick.cancel_id:
                 return dump(cancel_by_id(self, scheduler, tick.cancel_id), "the result")
+            if tick.forget_calls is not None:
+                return dump(forget_by_id(self, scheduler, tick.forget_calls), "the result")
             scheduler.tick(tick)
             return dump(None, "the result")
         if CALL_ID in kwargs:

@@ -6,7 +6,7 @@ Rules:
     N2  Whoever repeats a chosen id gets the first call's result or error. Another method or other arguments are
         refused, and a refusal does not use the id up. The call has no caller that could cancel it: each caller waits
         with a ticket of its own.
-    N3  The result is part of the state until its time has passed. It is never dropped earlier.
+    N3  The result is part of the state until its time has passed. Only ``forget_calls`` drops it earlier.
     N4  Looking changes nothing, logs nothing, and costs what it shows. A failure that no caller collects is logged once
         with its traceback, and is listed and counted. Tracebacks are not part of any digest.
 """
@@ -14,7 +14,8 @@ Rules:
 from __future__ import annotations
 
 import math
-from heapq import heappop, heappush
+from collections.abc import Iterable
+from heapq import heapify, heappop, heappush
 from types import FunctionType
 from typing import Any
 
@@ -109,7 +110,29 @@ class NamedCalls(msgspec.Struct, array_like=True):
         """Drop the calls whose time has passed."""
         while self.next_expiry_ns <= time_ns:
             _, call_id = heappop(self.expiries)
-            self.size -= RECORD_BYTES + len(call_id) + len(self.calls.pop(call_id).result)
+            self._drop(call_id)
+
+    def ended_by(self, time_ns: int) -> list[str]:
+        """Return the ids of the calls that had finished at this log time."""
+        return [call_id for call_id, call in self.calls.items() if call.result and call.ended_ns <= time_ns]
+
+    def forget(self, call_ids: Iterable[str]) -> int:
+        """Drop the calls with these ids, and return their number. Raise UsageError, and drop none, if one runs."""
+        known = [call_id for call_id in dict.fromkeys(call_ids) if call_id in self.calls]
+        for call_id in known:
+            if not self.calls[call_id].result:  # a repeat of its id would run beside it
+                raise UsageError(
+                    f"nothing was forgotten, because the call {call_id!r} is still running; wait for its end, "
+                    "or end it with rayrdma cancel or cancel_call"
+                )
+        for call_id in known:
+            self._drop(call_id)
+        self.expiries = [(time_ns, call_id) for time_ns, call_id in self.expiries if call_id in self.calls]
+        heapify(self.expiries)
+        return len(known)
+
+    def _drop(self, call_id: str) -> None:
+        self.size -= RECORD_BYTES + len(call_id) + len(self.calls.pop(call_id).result)
 
     def id_of(self, ticket: int) -> str:
         """Return the id of an unfinished call (N1)."""

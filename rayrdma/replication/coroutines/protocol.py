@@ -53,6 +53,13 @@ class CallSuspended(RayrdmaError):
         self.ticket = ticket
 
 
+class ForgetCalls(Record, frozen=True):
+    """Selects calls with chosen ids: these ``ids``, or else all that have ended at least ``min_age_ns`` ago."""
+
+    ids: Sequence[str] = ()
+    min_age_ns: int | None = None
+
+
 class Tick(Record, frozen=True):
     """The argument of a `TICK` command, which runs the event loop without starting a call.
 
@@ -69,6 +76,7 @@ class Tick(Record, frozen=True):
             that releases up to 0.3.0 have stored have none.
         collected, uncollected: the tickets of failed calls whose callers have fetched the error, and have not (N4).
         cancel_id: the id of a call or task to cancel with all that it awaits. Such a tick does nothing else.
+        forget_calls: the finished calls whose ids and results to drop. Such a tick does nothing else.
     """
 
     due_ns: int = 0
@@ -83,6 +91,7 @@ class Tick(Record, frozen=True):
     collected: Sequence[int] = ()
     uncollected: Sequence[int] = ()
     cancel_id: str = ""
+    forget_calls: ForgetCalls | None = None
 
     @property
     def args(self) -> tuple[bytes]:

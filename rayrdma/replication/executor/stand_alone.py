@@ -408,7 +408,7 @@ class StandAloneExecutor(Executor):
         after = self._save(is_for_log or bool(before.error))
         limit = self._size_limit(command[0], command[1])
         if after.size > max(before.size, limit):
-            raise refusal(StateTooLarge(after.size, limit))
+            raise refusal(StateTooLarge(after.size, limit, after.retained_bytes))
         self._saved = after if is_for_log else None
         if before.error:
             self.machine.is_uncopyable = False

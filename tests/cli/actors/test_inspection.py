@@ -1,4 +1,4 @@
-"""The output of ``calls``, ``cancel`` and ``show``."""
+"""The output of ``calls``, ``cancel``, ``forget`` and ``show``."""
 
 import time
 from contextlib import nullcontext
@@ -61,6 +61,18 @@ def test_bad_input_gets_one_line(command):
     command.fails(64, ["no attribute run;", "runs"], "show", "orders", "run")
     late = command("cancel", "orders", "done")
     assert (late.code, late.output) == (2, "done was not cancelled, and is finished\n")
+
+
+@pytest.mark.slow
+def test_forget_drops_results_by_id_or_by_age(command):
+    orders = create()
+    for call_id in "abcd":
+        orders.pad.options(call_id=call_id)(3)
+    abandon(orders, "order", "running")
+    command.fails(64, ["either IDs or --older-than"], "forget", "orders")
+    command.fails(64, ["'running' is still running", "rayrdma cancel"], "forget", "orders", "a", "running")
+    assert command("forget", "orders", "a", "gone").output == "forgot 1 call\n"
+    assert command("forget", "orders", "--older-than", 0, "--json").json == {"name": "orders", "forgotten": 3}
 
 
 @rayrdma.step

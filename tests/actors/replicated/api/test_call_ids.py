@@ -4,7 +4,7 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma import CallCancelled, UnknownCall, UsageError, call_result, list_calls
+from rayrdma import CallCancelled, UnknownCall, UsageError, call_result, forget_calls, list_calls
 from tests.actors.replicated.api.orders import abandon, create
 
 pytestmark = pytest.mark.world
@@ -106,6 +106,72 @@ def test_results_count_towards_the_size_limit_and_none_is_dropped(simulated_clus
     assert len(orders.pad.options(call_id="0")("10000")) == 10_000
     simulated_cluster.advance(6)
     assert len(orders.pad.options(call_id="4")("10000")) == 10_000
+
+
+def test_a_full_actor_names_its_call_ids_and_can_forget_them(simulated_cluster):
+    orders = create(state_bytes=50_000)
+    for number in range(4):
+        orders.pad.options(call_id=str(number))("10000")
+    with pytest.raises(UsageError, match=r"call ids take 5\d{4}, so drop some with rayrdma forget or forget_calls"):
+        orders.pad.options(call_id="4")("10000")
+    assert forget_calls(orders, ["0", "2", "2", "unknown"]) == 2
+    for number in 4, 5:
+        orders.pad.options(call_id=str(number))("10000")
+    simulated_cluster.kill_leader(orders)
+    simulated_cluster.restart()
+    orders.history()
+    assert [call.id for call in list_calls(orders)] == [*"1345"]
+
+
+def test_a_few_call_ids_are_not_blamed_for_a_full_actor(simulated_cluster):
+    orders = create(state_bytes=50_000)
+    orders.approve()
+    orders.place.options(call_id="id")("x")
+    orders.start("x" * 30_000)
+    with pytest.raises(UsageError, match="the limit is 50000: remove data from it"):
+        orders.start("y" * 30_000)
+
+
+def test_a_forgotten_id_runs_again_and_is_kept_for_its_own_time(simulated_cluster):
+    orders = create()
+    orders.approve()
+    orders.place.options(call_id="id", keep_seconds=2)("a")
+    assert [forget_calls(orders, "id") for _ in range(2)] == [1, 0]
+    with pytest.raises(UnknownCall, match="forgotten"):
+        call_result(orders, "id")
+    orders.place.options(call_id="id")("b")
+    simulated_cluster.advance(4)
+    assert call_result(orders, "id") == {"order": "b", "run": 2}
+
+
+def test_a_running_call_is_never_forgotten(simulated_cluster):
+    orders = create()
+    abandon(orders, "a", "running")
+    orders.pad.options(call_id="old")(1)
+    simulated_cluster.advance(3)
+    orders.pad.options(call_id="new")(1)
+    with pytest.raises(UsageError, match=r"^nothing was forgotten, .* 'running' is still running; .* rayrdma cancel"):
+        forget_calls(orders, ["old", "running"])
+    assert forget_calls(orders, older_than=2) == 1
+    assert [call.id for call in list_calls(orders)] == ["running", "new"]
+    assert forget_calls(orders, older_than=0) == 1
+    orders.approve()
+    assert call_result(orders, "running") == RECEIPT
+
+
+def test_forgetting_needs_ids_or_an_age(simulated_cluster):
+    orders = create()
+    for arguments in {}, {"call_ids": "id", "older_than": 0}:
+        with pytest.raises(UsageError, match="either the call ids"):
+            forget_calls(orders, **arguments)
+    for age in -1, float("nan"), float("inf"), "1":
+        with pytest.raises(UsageError, match="older_than must be"):
+            forget_calls(orders, older_than=age)
+    for call_ids in 17, [17], "", b"id", "\ud800":
+        with pytest.raises(UnknownCall, match="is not an id"):
+            forget_calls(orders, call_ids)
+    assert forget_calls(orders, []) == forget_calls(rayrdma.replicated(list).remote(), older_than=0) == 0
+    assert forget_calls(rayrdma.Dict("pooled"), "id") == 0
 
 
 def test_only_cancel_call_cancels_it(simulated_cluster):
