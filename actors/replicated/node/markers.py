@@ -22,17 +22,24 @@ import msgspec
 
 from rayrdma.actors.process.omega import is_process_dead, is_process_running
 from rayrdma.model.regions import ENCODE, Record
+from rayrdma.replication.coroutines.named_calls import MAX_ID_CHARS
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
+from rayrdma.replication.state_machine.outcomes import LOOP_COMMANDS
 
 STRIKE_LIFETIME_S = 30.0
 """How long a strike counts before it expires."""
+CRASHED_TWICE = "crashed its process twice"
 MAX_METHOD_BYTES = 100
 """A marker holds this much of a method's name."""
 OUTER_CALL_LAYOUT = struct.Struct(f"=??QdI16s{MAX_METHOD_BYTES}s")
 NESTED_CALL_LAYOUT = struct.Struct(f"=Q16s{MAX_METHOD_BYTES}s")
-MARKER_LAYOUT = struct.Struct(f"{OUTER_CALL_LAYOUT.format}{NESTED_CALL_LAYOUT.format[1:]}??")
-STARTED_CALL_LAYOUT = struct.Struct(f"=2xQdI16s{MAX_METHOD_BYTES}s{NESTED_CALL_LAYOUT.size}x??")
+CALL_LAYOUT = struct.Struct(f"{OUTER_CALL_LAYOUT.format}{NESTED_CALL_LAYOUT.format[1:]}??")
+TASK_LAYOUT = struct.Struct(f"=Q??{4 * MAX_ID_CHARS}s")
+MARKER_LAYOUT = struct.Struct(f"{CALL_LAYOUT.format}{TASK_LAYOUT.format[1:]}")
+STARTED_CALL_LAYOUT = struct.Struct(f"=2xQdI16s{MAX_METHOD_BYTES}s{NESTED_CALL_LAYOUT.size}x??{TASK_LAYOUT.size}x")
 """`MARKER_LAYOUT` without the fields that are zero when a call starts."""
+TASK, CLEANUP = "@task", "@cleanup"
+"""Stand for the method in the `CallKey` of a task, before and after its cancellation."""
 
 
 class CallMarker(NamedTuple):
@@ -51,6 +58,8 @@ class CallMarker(NamedTuple):
         inner_method: the method name of the nested call.
         is_committed: whether the call is already in the log, and is being replayed.
         is_retry: whether this is a first execution, and the process knows that an earlier attempt killed a process.
+        task, is_cleanup, call_id: the step of a coroutine that is running now, as in `ExecutionMarkers.set_task`.
+        is_task_retry: whether the process knows that an earlier step of that task killed a process.
     """
 
     stands: bool
@@ -65,6 +74,10 @@ class CallMarker(NamedTuple):
     inner_method: bytes
     is_committed: bool
     is_retry: bool
+    task: int
+    is_cleanup: bool
+    is_task_retry: bool
+    call_id: bytes
 
     @property
     def is_uncommitted(self) -> bool:
@@ -79,6 +92,11 @@ class CallMarker(NamedTuple):
 
 CallKey = tuple[str, str, float, int]
 """Identifies a call across retries: the member's actor id, the method, the time limit and the arguments' checksum."""
+
+
+def task_key(task: int, is_cleanup: bool) -> CallKey:
+    """Return the key of a task, which stays the same whichever command resumes it."""
+    return "", CLEANUP if is_cleanup else TASK, 0.0, task
 
 
 class Strike(Record, frozen=True):
@@ -167,13 +185,22 @@ def record_strike(directory: Path, pid: int, marker: CallMarker, count: int, rea
     add_strike(directory, f"strike-{pid}", ENCODE(Strike(blamed, call, count, why, marker.is_committed, reason)))
 
 
+def record_task_strike(directory: Path, pid: int, marker: CallMarker, count: int, reason: str) -> None:
+    """Publish a strike against the task that a marker names. ``reason`` follows "because"."""
+    strike = Strike("", task_key(marker.task, marker.is_cleanup), count, reason, reason=reason)
+    add_strike(directory, f"strike-{pid}", ENCODE(strike))
+
+
 def reap_if_dead(directory: Path, pid: int, marker: CallMarker) -> bool:
     """Return whether a process has died. If so, delete its marker, and record a strike if the marker was set."""
     if not is_process_dead(pid):
         return False
-    if marker.stands:
-        # A retry counts for both deaths, because the first strike may have expired during a slow call.
-        record_strike(directory, pid, marker, 2 if marker.is_retry else 1, "crashed its process twice")
+    # A retry counts for both deaths, because the first strike may have expired during a slow call.
+    # A new call answers for the tasks that it wakes, because refusing it harms no accepted work.
+    if marker.stands and marker.task and marker_text(marker.method) in LOOP_COMMANDS:
+        record_task_strike(directory, pid, marker, 2 if marker.is_task_retry else 1, f"it {CRASHED_TWICE}")
+    elif marker.stands:
+        record_strike(directory, pid, marker, 2 if marker.is_retry else 1, CRASHED_TWICE)
     marker_path(directory, pid).unlink(missing_ok=True)
     return True
 

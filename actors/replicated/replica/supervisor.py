@@ -78,6 +78,8 @@ STABLE_AFTER_S = 5.0
 """The failure of an incarnation stays in the status until the next incarnation has run for this long."""
 RUN_JOB, RESTART_JOB = "replica", "replica start"
 """The names of the background jobs under which a failed incarnation and a failed restart are reported."""
+DELAYS_JOB = "resuming workflows"
+"""The name under which a leader reports the tasks whose timers wait, as for room below the size limit."""
 
 
 class ReplicaSupervisor:
@@ -322,7 +324,7 @@ class ReplicaSupervisor:
         finally:
             self.stopped.set()
             if not self.outdated:
-                for job in RUN_JOB, RESTART_JOB:
+                for job in RUN_JOB, RESTART_JOB, DELAYS_JOB:
                     background_failures.resolve(self.spec.origin, job)
 
     def _drive(self, incarnation: Incarnation) -> None:
@@ -342,6 +344,7 @@ class ReplicaSupervisor:
                     return
                 else:
                     self._check_threads(incarnation)
+                    self._report_delays(incarnation)
                     incarnation.memories.check()
                     incarnation.process.carrier.service.sweep_if_due()
                 if now > stable_at:
@@ -363,6 +366,12 @@ class ReplicaSupervisor:
                 if self.log_dir.segments.single_node:
                     self._serve_burst(incarnation)
                     incarnation.process.poll_now()
+
+    def _report_delays(self, incarnation: Incarnation) -> None:
+        """Make the actor's status show the accepted work that cannot continue."""
+        planner = incarnation.executor.planner
+        delays = planner.describe_delays() if planner is not None and self.is_leader else ""
+        background_failures.update(self.spec.origin, DELAYS_JOB, EnvironmentProblem(delays) if delays else None)
 
     def _check_threads(self, incarnation: Incarnation) -> None:
         """Raise EnvironmentProblem if a thread that an incarnation needs has died."""

@@ -5,7 +5,8 @@
 3. The marker of a dead process becomes a *strike*. A kill by the watchdog counts as two strikes. Any other death counts
    as one, because something unrelated may have killed the process, and as less during a committed call. A single strike
    is withdrawn if the same call later completes.
-4. A call with two strikes is *fatal*. The next leader refuses it until the strikes expire.
+4. A call with two strikes is *fatal*. The next leader refuses it until the strikes expire. A death in a task that a
+   timer or an answer has resumed counts against that task instead, and the next leader cancels it.
 5. In a pool, the member with two strikes is a *suspect*, and the next leader has it moved out to its own processes
    (rule P4 in ``pool_machine.py``). If it has failed only in a first execution or a read, its committed calls are still
    executed, so their callers get the results.
@@ -30,10 +31,14 @@ from rayrdma.actors.process.omega import is_process_running
 from rayrdma.actors.replicated.common.cpu_wait import CpuWaitClock
 from rayrdma.actors.replicated.common.scheduler import NEVER, Job
 from rayrdma.actors.replicated.node.markers import (
+    CALL_LAYOUT,
+    CLEANUP,
     MARKER_LAYOUT,
     NESTED_CALL_LAYOUT,
     OUTER_CALL_LAYOUT,
     STARTED_CALL_LAYOUT,
+    TASK,
+    TASK_LAYOUT,
     CallKey,
     CallMarker,
     Strike,
@@ -44,8 +49,10 @@ from rayrdma.actors.replicated.node.markers import (
     read_strikes,
     reap_if_dead,
     record_strike,
+    task_key,
 )
 from rayrdma.model.regions import ENCODE
+from rayrdma.replication.coroutines.blame import Verdict
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.steady_clock import monotonic
 
@@ -80,7 +87,7 @@ class SharedMarkers(ExecutionMarkers):
         self._unsafe: set[str] = set()  # the suspects that have failed outside a first execution or a read
         # The strike files of each call that has too few strikes to be fatal, by the call and whether it was committed.
         self._calls_with_one_strike: dict[tuple[CallKey, bool], list[Path]] = {}
-        self._running_call: tuple[CallKey, bool] | None = None  # set only if the running call has one strike
+        self._retried: set[tuple[CallKey, bool]] = set()  # those of them that have run since the marker was set
         self._fatal_calls: dict[tuple[str, str, int], Strike] = {}  # by actor id, method and checksum
         self._suspected_for_calls: set[str] = set()  # the members that are suspects only because of fatal calls
         self._pardoned: set[tuple[str, str, int]] = set()  # the fatal calls that make no suspect
@@ -113,8 +120,8 @@ class SharedMarkers(ExecutionMarkers):
             self._watch_gc()
         if self._calls_with_one_strike:
             call = (actor_id, marker_text(name), seconds, checksum), is_committed
-            self._running_call = call if call in self._calls_with_one_strike else None
-            is_retry = self._running_call is not None and not is_committed
+            self._retried.clear()
+            is_retry = self._is_retry(call) and not is_committed
         _pack_marker(self._marker, 0, number, seconds, checksum, actor_id.encode(), name, is_committed, is_retry)
         self._marker[0] = True  # set the flag last, so that no other process trusts a half-written marker
 
@@ -128,12 +135,25 @@ class SharedMarkers(ExecutionMarkers):
             method.encode(),
         )
 
+    def set_task(self, task: int, is_cleanup: bool, call_id: str) -> None:
+        is_retry = bool(self._calls_with_one_strike) and self._is_retry((task_key(task, is_cleanup), False))
+        TASK_LAYOUT.pack_into(
+            self._marker, CALL_LAYOUT.size, task, is_cleanup, is_retry, call_id.encode(errors="replace")
+        )
+
+    def _is_retry(self, call: tuple[CallKey, bool]) -> bool:
+        """Return whether a call that starts now has one strike, and if so, remember to withdraw that."""
+        if call in self._calls_with_one_strike:
+            self._retried.add(call)
+        return call in self._retried
+
     def end_call(self, has_completed: bool = True) -> None:
         self._marker[0] = False
-        if self._running_call is not None:
-            for path in self._calls_with_one_strike.pop(self._running_call, ()) if has_completed else ():
-                path.unlink(missing_ok=True)
-            self._running_call = None
+        if self._retried:
+            for call in sorted(self._retried) if has_completed else ():
+                for path in self._calls_with_one_strike.pop(call, ()):
+                    path.unlink(missing_ok=True)
+            self._retried.clear()
 
     def refresh_suspects(self) -> None:
         self._refresh(lambda marker: True)
@@ -152,6 +172,7 @@ class SharedMarkers(ExecutionMarkers):
         for actor_id in self._suspected_for_calls:
             self.suspects.pop(actor_id, None)
         self._calls_with_one_strike, self._fatal_calls, self._suspected_for_calls = {}, {}, set()
+        self.verdicts = {}
         for key, files in strikes.items():
             if (decisive := _decisive_strike([*files.values()])) is None:
                 self._calls_with_one_strike[key] = [*files]
@@ -161,9 +182,12 @@ class SharedMarkers(ExecutionMarkers):
         self.has_strikes = bool(self._fatal_calls)
 
     def _convict(self, strike: Strike) -> None:
-        """Record that a strike has made its call fatal, or its member a suspect, or both."""
+        """Record that a strike has made its task guilty, its call fatal, or its member a suspect."""
         called, method, _, checksum = strike.call
-        if checksum and not strike.is_committed:  # loading and pickling have no arguments, and so no checksum
+        if method in (TASK, CLEANUP):
+            if method == CLEANUP or checksum not in self.verdicts:  # a task whose cleanup is at fault must be closed
+                self.verdicts[checksum] = Verdict(checksum, strike.reason, method == CLEANUP)
+        elif checksum and not strike.is_committed:  # loading and pickling have no arguments, and so no checksum
             self._fatal_calls[called, method, checksum] = strike
             is_new = strike.origin and strike.origin not in self.suspects
             if is_new and (called, method, checksum) not in self._pardoned:

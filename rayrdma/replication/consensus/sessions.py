@@ -19,7 +19,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import astuple
 
-from rayrdma.model.regions import ENCODE, Pieces, Record, Value
+from rayrdma.model.regions import ENCODE, UNLIMITED_BYTES, Pieces, Record, Value
 from rayrdma.replication.blobs.blob import NewBlob
 from rayrdma.replication.blobs.bundle import Bundle
 from rayrdma.replication.blobs.records import encode_record, record_decoder
@@ -159,6 +159,7 @@ class Sessions:
         current_moment: returns the `Moment` that a command would have now. A pool's maintenance reads use it to check
             ttls.
         current_time_ns: returns only the current log time, which is cheaper.
+        current_limits: returns the state's configured size limit, and the one that this node imposes now, in bytes.
         size: the estimated size of the state machine in bytes: its last measured size plus the estimated growth since.
         clock_ns: the log time that commands have reached by sleeping or by reading the clock.
         unverified: the applied slots whose results must wait for a follower's agreement, with the actors that they
@@ -194,6 +195,7 @@ class Sessions:
         self.expired = False
         self.current_moment: Callable[[], Moment] = lambda: Moment(self.time, 0, self.outages, format=FORMAT)
         self.current_time_ns: Callable[[], int] = lambda: self.time
+        self.current_limits: Callable[[], tuple[int, int]] = lambda: (UNLIMITED_BYTES, UNLIMITED_BYTES)
         self.size = self._measured_size = self._measurements = 0
         self.clock_ns = 0
         self.unverified: dict[int, Sequence[str]] = {}

@@ -110,7 +110,8 @@ class ReplicaState:
         self._diverged = diverged
         self._memory_limit = capacity
         self._batches: deque[bytes] = deque(maxlen=shape.ring)  # the latest applied batches, for incremental snapshots
-        self.limit = shape.limit
+        self.limit = self._node_limit = shape.limit
+        self.sessions.current_limits = self._current_limits
         self._next_limit_refresh_ns = 0  # the log time of the next check of free memory
         self._next_limit_refresh_bytes = 0  # the size of the state that brings that check forward
         self._stamped: Batch | None = None
@@ -126,10 +127,7 @@ class ReplicaState:
             sessions.fail_assertion(f"L9: a batch for slot {slot} is executed on an uncommitted state")
         time, outage_ns = self.clock.stamp(sessions.time)
         if time >= self._next_limit_refresh_ns or sessions.size >= self._next_limit_refresh_bytes:
-            self.limit = min(self.shape.limit, self._memory_limit(sessions.size))
-            self._next_limit_refresh_ns = time + LIMIT_REFRESH_INTERVAL_NS
-            growth_bytes = max(MIN_LIMIT_REFRESH_BYTES, sessions.size // LIMIT_REFRESH_DIVISOR)
-            self._next_limit_refresh_bytes = sessions.size + growth_bytes
+            self._refresh_limit(time)
         digest = 0 if sessions.executes_first or slot % self.shape.digest_every else self._digest()
         proposed = Batch(time, digest, requests, outage_ns, sessions.batch_key(slot))
         batch, answers = sessions.prepare(slot, proposed, self.limit)
@@ -139,6 +137,19 @@ class ReplicaState:
         if answers is not None:
             self.uncommitted = Uncommitted(batch, data, answers)
         return batch, data
+
+    def _refresh_limit(self, time_ns: int) -> None:
+        size = self.sessions.size
+        self._node_limit = self._memory_limit(size)
+        self.limit = min(self.shape.limit, self._node_limit)
+        self._next_limit_refresh_ns = time_ns + LIMIT_REFRESH_INTERVAL_NS
+        self._next_limit_refresh_bytes = size + max(MIN_LIMIT_REFRESH_BYTES, size // LIMIT_REFRESH_DIVISOR)
+
+    def _current_limits(self) -> tuple[int, int]:
+        # Work that waits for room logs nothing, so no batch would notice that a shortage has ended.
+        if self.uncommitted is None and (time_ns := self.clock.peek()) >= self._next_limit_refresh_ns:
+            self._refresh_limit(time_ns)
+        return self.shape.limit, self._node_limit
 
     @property
     def is_readable(self) -> bool:

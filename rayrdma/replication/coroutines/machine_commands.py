@@ -8,6 +8,8 @@ from collections.abc import Callable, Iterable, Sequence
 from contextvars import copy_context
 from typing import Any
 
+from msgspec.structs import replace
+
 from rayrdma.replication.consensus.interface import (
     CALL_ID,
     CLASS_VERSION,
@@ -20,7 +22,7 @@ from rayrdma.replication.consensus.interface import (
 )
 from rayrdma.replication.coroutines.by_id import call_with_id, cancel_by_id, forget_by_id
 from rayrdma.replication.coroutines.call_table import CallTable
-from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
+from rayrdma.replication.coroutines.event_loop.loop import ROUNDING_NS, ReplicatedLoop
 from rayrdma.replication.coroutines.event_loop.tasks import Task
 from rayrdma.replication.coroutines.image import (
     Image,
@@ -130,6 +132,9 @@ class CommandLayer(ActorMachine):
                 return dump(cancel_by_id(self, scheduler, tick.cancel_id), "the result")
             if tick.forget_calls is not None:
                 return dump(forget_by_id(self, scheduler, tick.forget_calls), "the result")
+            if tick.only:
+                owners = {timer.owner for timer in scheduler.loop.timers.values()}
+                tick = replace(tick, skip=sorted(owners.difference(tick.only)))
             scheduler.tick(tick)
             return dump(None, "the result")
         if CALL_ID in kwargs:
@@ -201,7 +206,7 @@ class CommandLayer(ActorMachine):
         if self.scheduler is None:
             return math.inf
         loop = self.scheduler.loop
-        return 1 if loop.ready or loop.parked else max(1, loop.next_deadline * 1e9 + 1000)  # allow for rounding
+        return 1 if loop.ready or loop.parked else max(1, loop.next_deadline * 1e9 + ROUNDING_NS)
 
     def keep_alive_seconds(self, moment: Moment) -> float:
         scheduler = self.scheduler

@@ -1,4 +1,6 @@
-"""Decides which `Tick` the leader must log next: for a timer, a lost caller (rule W2), or a full tail (rule W4).
+"""Decides which `Tick` the leader must log next: for a timer, a lost caller, a full tail, or a task at fault.
+
+Those are rules W1, W2, W4 and W7 in `machine`.
 
 What a planner knows belongs to one term of one leader. Only its ticks are replicated.
 """
@@ -6,17 +8,19 @@ What a planner knows belongs to one term of one leader. Only its ticks are repli
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.coroutines import tail
+from rayrdma.replication.coroutines.blame import Verdict, ending_tick
 from rayrdma.replication.coroutines.call_table import DIRECT, RESULT_OVERHEAD_BYTES, SENDER, CallRecord, FailedCall
 from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.coroutines.event_loop.tasks import Task
 from rayrdma.replication.coroutines.machine import CoroutineMachine
 from rayrdma.replication.coroutines.protocol import NO_RESULTS, Tick, read_tickets
 from rayrdma.replication.coroutines.scheduler import Scheduler, call_record
+from rayrdma.replication.coroutines.triage import Refusal, TimerTriage
 from rayrdma.replication.serde.tracebacks import with_traceback
 
 CHECK_INTERVAL_NS = 500_000_000
@@ -34,7 +38,7 @@ CLEANUP_NS = 3_000_000_000
 MAX_DEFERRAL_NS, DEFERRAL_POLL_NS = 5_000_000_000, 5_000_000
 """How long a timer with outside effects waits for the blockers to end by themselves, and how often that is checked."""
 RETRY_DELAY_NS = 5_000_000_000
-"""The pause after a refused tick that no cancellation can avoid."""
+"""The time until a cancellation or an eviction that was refused is tried again."""
 CALLER_LOST = "its caller has stopped polling for the result"
 STATE_NEEDED = "a repair or a step that only the leader can run needs the actor's state, and this wait prevents a copy"
 
@@ -49,13 +53,22 @@ class Poll(NamedTuple):
 class Planner:
     """The planner of one term.
 
+    Args:
+        verdicts: the tasks that have crashed or blocked earlier leaders.
+        room_bytes: returns how much accepted work may add to the state now.
     Attributes:
         holds_until_ns: the log time until which the leader must not accept new calls.
         state_needed_ns: the log time at which the leader last failed to give its state to a follower.
     """
 
-    def __init__(self, machine: CoroutineMachine) -> None:
+    def __init__(
+        self, machine: CoroutineMachine, verdicts: Iterable[Verdict] = (), room_bytes: Callable[[], float] = float
+    ) -> None:
         self._machine = machine
+        self._room_bytes = room_bytes
+        self._inherited = [*verdicts]  # those that this term has yet to execute
+        self._verdicts: list[Verdict] = []  # the same for those of this term
+        self._triage = TimerTriage()
         self.holds_until_ns = self.state_needed_ns = 0
         self._polls: dict[int, Poll] = {}
         self._expiry_ns: dict[int, int] = {}  # from when each result may be dropped
@@ -66,8 +79,7 @@ class Planner:
         self._evicted: set[Task] = set()
         self._with_effects: set[str] = set()  # the labels of the tasks whose timers have had outside effects
         self._deferred_since_ns, self._is_deferred = 0, False
-        self._latest: Tick | None = None
-        self._refusal, self._paused_until_ns = "", 0
+        self._paused_until_ns = 0
         self._errors: list[str] = []
         self._reported = 0 if machine.scheduler is None else machine.scheduler.table.failed
 
@@ -96,24 +108,52 @@ class Planner:
             errors.append(f"{count:,} calls and tasks have failed at once; the last {len(failures)} follow")
         return [*errors, *map(_log_message, failures)]
 
+    def describe_delays(self) -> str:
+        """Return which accepted work waits, and why; empty if none does. Any thread may call this."""
+        scheduler = self._machine.scheduler
+        if scheduler is None or not (delayed := self._triage.delayed.copy()):
+            return ""
+        number, delay = next(iter(delayed.items()))
+        task = scheduler.loop.tasks.get(number)
+        first = "a task" if task is None else f"{task.label} (id {scheduler.id_of(task)!r})"
+        others = f" and {len(delayed) - 1:,} more" if len(delayed) > 1 else ""
+        return f"{first}{others} cannot continue yet, because {delay.refusal.reason}"
+
+    @property
+    def has_inherited_verdicts(self) -> bool:
+        """Whether a task that has crashed or blocked an earlier leader may still run, if a command resumes it."""
+        return bool(self._inherited)
+
+    @property
+    def _next_due_ns(self) -> float:
+        scheduler = self._machine.scheduler
+        if scheduler is not None and self._triage.is_active:
+            return self._triage.next_due_ns(scheduler.loop)
+        return self._machine.next_due_ns
+
     @property
     def next_plan_ns(self) -> float:
         """The log time at which `plan` may have something to do."""
         machine = self._machine
         if (scheduler := machine.scheduler) is None:
             return math.inf
-        if self._refusal or self._planned_ns < self._paused_until_ns:
+        if self._inherited or self._verdicts:
+            return 0
+        if self._planned_ns < self._paused_until_ns:
             return self._paused_until_ns
         if self._deferred_since_ns:
             return self._planned_ns + DEFERRAL_POLL_NS
         if self._draining_since_ns:
-            return min(machine.next_due_ns, self._planned_ns + DRAIN_POLL_NS)
+            return min(self._next_due_ns, self._planned_ns + DRAIN_POLL_NS)
         if machine.tail.is_full or self.state_needed_ns or scheduler.table.failed > self._reported:
             return 0
         table = scheduler.table
         needs_check = scheduler.calls or table.result_bytes > RESULT_CACHE_BYTES or self._polls or table.unfetched
-        check_ns = max(self._checked_ns + CHECK_INTERVAL_NS, 0 if needs_check else table.named.next_expiry_ns)
-        return min(machine.next_due_ns, check_ns)
+        check_ns = max(
+            self._checked_ns + CHECK_INTERVAL_NS,
+            0 if needs_check or self._triage.delayed else table.named.next_expiry_ns,
+        )
+        return min(self._next_due_ns, check_ns)
 
     def plan(self, now_ns: int) -> Tick | None:
         """Return the tick that is due at this log time, if any."""
@@ -121,33 +161,47 @@ class Planner:
             return None
         self._planned_ns = now_ns
         try:
-            self._latest = self._plan(scheduler, now_ns)
+            return self._end_guilty_task(scheduler) or self._plan(scheduler, now_ns)
         except UsageError as error:  # the state cannot be pickled
-            self._latest = None
-            self.on_refusal(str(error), now_ns)
-        return self._latest
+            self._pause(str(error), now_ns)
+            return None
+
+    def _end_guilty_task(self, scheduler: Scheduler) -> Tick | None:
+        while self._inherited:
+            verdict = self._inherited.pop()
+            # An earlier leader may have executed the verdict, and the task may be cleaning up.
+            is_open = verdict.is_cleanup or verdict.task not in scheduler.table.aborted
+            if is_open and (tick := ending_tick(scheduler, verdict)) is not None:
+                return tick
+        while self._verdicts:
+            if (tick := ending_tick(scheduler, self._verdicts.pop())) is not None:
+                return tick
+        return None
 
     def _plan(self, scheduler: Scheduler, now_ns: int) -> Tick | None:
-        if self._refusal:
-            return self._abort_due_tasks(scheduler, now_ns)
         if (tick := self._limit_tail(now_ns)) is not None:
             return tick
         if now_ns >= self._checked_ns + CHECK_INTERVAL_NS:
             self._checked_ns, self._responsive_ns = now_ns, self._responsive_ns + CHECK_INTERVAL_NS
+            if self._triage.delayed:
+                self._triage.review(scheduler.loop, now_ns, self._room_bytes())
             lost, expired = self._lost_calls(scheduler), self._expired_results(scheduler)
             collected, uncollected = self._settled_failures(scheduler)
             if lost or expired or collected or uncollected or scheduler.table.named.next_expiry_ns <= now_ns:
                 return Tick(
                     cancel=lost, forget=expired, reason=CALLER_LOST, collected=collected, uncollected=uncollected
                 )
-        if (due_ns := self._machine.next_due_ns) > now_ns:
+        if (due_ns := self._next_due_ns) > now_ns:
             self._deferred_since_ns = 0
             return None
-        return self._fire_timers(scheduler.loop, int(due_ns), now_ns)
+        tick = self._fire_timers(scheduler.loop, int(due_ns), now_ns)
+        if tick is not None and self._triage.is_active:
+            return self._triage.restrict(tick, scheduler.loop, now_ns)
+        return tick
 
     def _fire_timers(self, loop: ReplicatedLoop, due_ns: int, now_ns: int) -> Tick | None:
         """Return the tick for the timers. One with outside effects waits while the state could not be logged."""
-        due = _due_owners(loop, now_ns) if self._with_effects else set()
+        due = _due_owners(loop, now_ns) - self._triage.waiting(now_ns) if self._with_effects else set()
         skip = sorted(task.number for task in map(loop.tasks.get, due) if task and task.label in self._with_effects)
         if not (skip and self._machine.blockers()):
             self._deferred_since_ns = 0
@@ -162,24 +216,28 @@ class Planner:
         self._with_effects |= {task.label for task in tasks}
         self._is_deferred = is_rolled_back
 
-    def on_refusal(self, error: str, time_ns: int) -> None:
-        """Record that the latest tick was refused and rolled back, for example at the state's size limit."""
+    def on_pass(self, tick: Tick) -> None:
+        """Record that the leader has executed one of this planner's ticks."""
+        self._triage.on_pass(tick)
+
+    def on_refusal(self, tick: Tick, refusal: Refusal, time_ns: int) -> None:
+        """Record that such a tick was refused and rolled back, for example at the state's size limit."""
+        assert self._machine.scheduler is not None
         if self._is_deferred:
             self._is_deferred = False
-        elif self._latest is not None and self._latest.due_ns:
-            self._refusal = error
+        elif tick.due_ns:
+            self._verdicts += self._triage.on_refusal(tick, refusal, self._machine.scheduler.loop, time_ns)
+        elif self._draining_since_ns:  # the tail must not grow any further
+            self._pause(refusal.reason, time_ns)
         else:
-            self._paused_until_ns = time_ns + RETRY_DELAY_NS
-            self._errors.append(f"the event loop cannot continue, because {error}")
+            # The cleanup of a cancelled task is at fault. That is no reason to stop the timers of the others.
+            self._triage.delay(tick.abort, refusal, time_ns)
+            self._checked_ns = time_ns + RETRY_DELAY_NS
+            self._errors.append(f"a cancellation was rolled back, because {refusal.reason}")
 
-    def _abort_due_tasks(self, scheduler: Scheduler, now_ns: int) -> Tick:
-        """Return the tick that cancels the tasks whose steps were refused. They would block all timers."""
-        loop, reason, self._refusal = scheduler.loop, self._refusal, ""
-        due = {*_due_owners(loop, now_ns), *loop.parked} or {*loop.tasks}
-        families = scheduler.roots().items()
-        return Tick(
-            abort=[root for root, family in families if any(task.number in due for task in family)], reason=reason
-        )
+    def _pause(self, reason: str, time_ns: int) -> None:
+        self._paused_until_ns = time_ns + RETRY_DELAY_NS
+        self._errors.append(f"the event loop cannot continue, because {reason}")
 
     def _lost_calls(self, scheduler: Scheduler) -> list[int]:
         now_ns, unpolled = self._responsive_ns, Poll(self._responsive_ns, bool)

@@ -77,6 +77,7 @@ class Tick(Record, frozen=True):
         collected, uncollected: the tickets of failed calls whose callers have fetched the error, and have not (N4).
         cancel_id: the id of a call or task to cancel with all that it awaits. Such a tick does nothing else.
         forget_calls: the finished calls whose ids and results to drop. Such a tick does nothing else.
+        only: the numbers of the tasks whose timers may fire. If it is empty, that is all but those in ``skip``.
     """
 
     due_ns: int = 0
@@ -92,6 +93,7 @@ class Tick(Record, frozen=True):
     uncollected: Sequence[int] = ()
     cancel_id: str = ""
     forget_calls: ForgetCalls | None = None
+    only: Sequence[int] = ()
 
     @property
     def args(self) -> tuple[bytes]:

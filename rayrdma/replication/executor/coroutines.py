@@ -1,4 +1,4 @@
-"""The executor of a stand-alone actor that may have an event loop: rules W2, W4 and W6 in `coroutines.machine`."""
+"""The executor of a stand-alone actor that may have an event loop: rules W2, W4, W6, W7 in `coroutines.machine`."""
 
 from __future__ import annotations
 
@@ -12,20 +12,23 @@ from msgspec.structs import replace
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.entries import Command, MemorySet, Outcome
-from rayrdma.replication.consensus.interface import CALL_RESULTS, TICK, Call, Moment
-from rayrdma.replication.consensus.sessions import OWN_SESSION
+from rayrdma.replication.consensus.interface import CALL_RESULTS, SETTLE, TICK, Call, Moment, StateTooLarge
+from rayrdma.replication.consensus.sessions import OWN_SESSION, POSITIONS_PER_SLOT
+from rayrdma.replication.coroutines.blame import StepMarker
 from rayrdma.replication.coroutines.event_loop.tasks import Task
 from rayrdma.replication.coroutines.image import Image
 from rayrdma.replication.coroutines.machine import CoroutineMachine
 from rayrdma.replication.coroutines.planner import STATE_NEEDED, Planner
 from rayrdma.replication.coroutines.protocol import CallSuspended, StateNotCopyable, Tick, read_tick
 from rayrdma.replication.coroutines.scheduler import Scheduler
+from rayrdma.replication.coroutines.triage import Refusal
 from rayrdma.replication.executor.auditor import SUSPECT_SEPARATOR, Host
 from rayrdma.replication.executor.commands import Actors, MethodInfo, Replaced, refusal
 from rayrdma.replication.executor.follower import LOST_RESULT
+from rayrdma.replication.executor.savepoint import Saved, Savepoint
 from rayrdma.replication.executor.stand_alone import ITSELF, SavedState, StandAloneExecutor
 from rayrdma.replication.executor.trial import reproduces
-from rayrdma.replication.serde.calls import error_in, pack_exception, raised_in
+from rayrdma.replication.serde.calls import pack_exception, raised_in
 from rayrdma.replication.serde.instance import load_state, pack_state
 from rayrdma.replication.serde.values import load
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
@@ -36,11 +39,10 @@ from rayrdma.replication.state_machine.verifier import Difference
 
 MAX_TRIAL_TAIL_COMMANDS = 256
 """A command gets no trial if the copy would first have to replay more commands than this."""
-CLEANUP_LIMIT_FACTOR, CLEANUP_MARGIN_BYTES = 2, 1 << 16
-"""How far the cleanup of cancelled coroutines may exceed the state's size limit. A refusal would undo the cancellation.
-
-The factor covers a node without free memory, on which the limit is half of the state's size.
-"""
+ACCEPTED_WORK_FACTOR = 2
+"""By what factor accepted work may exceed ``state_bytes``, so that it can finish while new calls are refused."""
+CLEANUP_MARGIN_BYTES = 1 << 16
+"""How much the cleanup of cancelled coroutines may add even beyond that. A refusal would undo the cancellation."""
 UNREPEATABLE_STEP = "it waits after work that only the leader can do, such as file access outside a @rayrdma.step"
 STATE_ACCEPTED = "the actor's state diverged while the call waited, and was then accepted"
 
@@ -62,6 +64,8 @@ class CoroutineExecutor(StandAloneExecutor):
         super().__init__(machine, max_sessions, memories, cache_bytes, eviction_slots, host)
         self._finished: tuple[object, int] = None, 0  # the scheduler and its counter at the last call of `touched`
         self._ticks = 0
+        self._awaits_verdicts = False  # whether this term has yet to end the tasks that have stopped earlier leaders
+        self._size_before = self._growth_bytes = 0  # of the latest command that was checked
         self._on_new_state()
 
     def _on_new_state(self) -> None:
@@ -74,7 +78,7 @@ class CoroutineExecutor(StandAloneExecutor):
 
     def _add_planner(self) -> None:
         if self.planner is None and self.machine.scheduler is not None:
-            self.planner = Planner(self.machine)
+            self.planner = Planner(self.machine, self._markers.verdicts.values(), self._room_bytes)
             self.is_held = self._is_held
             self.has_own_commands = True
 
@@ -99,6 +103,10 @@ class CoroutineExecutor(StandAloneExecutor):
     def begin_term(self) -> None:
         super().begin_term()
         self.planner = None
+        self._awaits_verdicts = bool(self._markers.verdicts)
+        if self._awaits_verdicts:  # this replica may get its event loop only from the log that it has yet to apply
+            self.is_held = self._is_held
+            self.has_own_commands = True
         self._on_new_state()
 
     def restore_extra_state(self, data: bytes) -> None:
@@ -115,9 +123,15 @@ class CoroutineExecutor(StandAloneExecutor):
     # Ticks
 
     def next_own_command(self) -> tuple[Command | None, float]:
+        command, due_ns = self._next_tick()
+        if command is None or self.planner is None or not self.planner.has_inherited_verdicts:
+            self._awaits_verdicts = False
+        return command, due_ns
+
+    def _next_tick(self) -> tuple[Command | None, float]:
         if (planner := self.planner) is None or self.expired or self.has_diverged:  # every tick would be refused
             return None, math.inf
-        if self.machine.is_uncopyable:  # G4. A refused tick would cancel its tasks.
+        if self.machine.is_uncopyable:  # G4. A refused tick would be blamed on its tasks.
             return None, math.inf
         if (due_ns := planner.next_plan_ns) > self.current_time_ns():
             return None, due_ns
@@ -134,19 +148,58 @@ class CoroutineExecutor(StandAloneExecutor):
         if request.session != OWN_SESSION or self.expired:
             return super()._apply_without_session(request, moment)
         result = self.execute(request.method, request.arguments, moment)
-        is_final = self._outcomes is not None and not self.machine.is_uncopyable
-        if is_final and self.planner is not None and (error := error_in(result)):
-            self.planner.on_refusal(error.partition(": ")[2], moment.time_ns)
+        if self._outcomes is not None and self.planner is not None and not self.machine.is_uncopyable:
+            tick = _tick_in(request.arguments)
+            if (replacement := self._replacements.get(moment.seed % POSITIONS_PER_SLOT)) is None:
+                self.planner.on_pass(tick)
+            else:
+                time_ns = max(moment.time_ns, moment.clock_ns)
+                self.planner.on_refusal(tick, self._refusal_of(replacement.error, moment), time_ns)
         return result
 
+    def _refusal_of(self, error: BaseException | None, moment: Moment) -> Refusal:
+        duration_ns = self.current_time_ns() - moment.time_ns
+        if isinstance(error, StateTooLarge):
+            return Refusal(str(error), duration_ns, growth_bytes=self._growth_bytes)
+        is_fault = isinstance(error, UsageError) and not isinstance(error, StateNotCopyable)
+        return Refusal(str(error), duration_ns, is_fault)
+
+    def savepoint(
+        self, info: MethodInfo, actors: Actors, command: Call, by_state: bool, is_sampled: bool
+    ) -> Savepoint[SavedState | bytes] | None:
+        # Such a tick is a test of its tasks. Without a check, the one at fault would pass.
+        if info.method == TICK and _tick_in(command[1]).only:
+            return Savepoint(self, info, command, by_state, watches_class=True)
+        return StandAloneExecutor.savepoint(self, info, actors, command, by_state, is_sampled)
+
+    # The size limit
+
+    def check_state(self, command: Call, before: Saved[SavedState | bytes], is_for_log: bool) -> int:
+        self._size_before = before.size
+        try:
+            return super().check_state(command, before, is_for_log)
+        finally:
+            self._growth_bytes = self.size - before.size
+
     def _size_limit(self, method: str, arguments: bytes) -> int:
-        if method == TICK and not read_tick(load(arguments)[0][0]).due_ns:
-            return CLEANUP_LIMIT_FACTOR * self._limit + CLEANUP_MARGIN_BYTES
+        if method == TICK and not _tick_in(arguments).due_ns:
+            return max(ACCEPTED_WORK_FACTOR * self._limit, self._size_before) + CLEANUP_MARGIN_BYTES
+        if method in (TICK, SETTLE):
+            return self._accepted_work_limit()
         return super()._size_limit(method, arguments)
+
+    def _accepted_work_limit(self) -> int:
+        configured, of_node = self.current_limits()
+        return min(ACCEPTED_WORK_FACTOR * configured, of_node)
+
+    def _room_bytes(self) -> int:
+        return self._accepted_work_limit() - self.size
 
     # Suspended calls
 
     def _is_held(self, request: Any) -> bool:
+        if self._awaits_verdicts and type(request) is Command:  # any command may resume a guilty task
+            return request.session != OWN_SESSION
         if self.planner is None or not self.planner.holds_until_ns or type(request) is not Command:
             return False
         is_call = request.method not in LOOP_COMMANDS and bool(request.arguments)  # a no-op has no arguments
@@ -193,7 +246,12 @@ class CoroutineExecutor(StandAloneExecutor):
         if scheduler is None:
             return StandAloneExecutor.run(self, command)
         before = scheduler.table.named.size
-        result = StandAloneExecutor.run(self, command)
+        loop = scheduler.loop
+        loop.watcher = StepMarker(scheduler, self._markers.set_task)
+        try:
+            result = StandAloneExecutor.run(self, command)
+        finally:
+            loop.watcher = None
         self.size += max(0, scheduler.table.named.size - before)  # no sample predicts which command ends a workflow
         return result
 
@@ -340,6 +398,10 @@ class CoroutineExecutor(StandAloneExecutor):
             has_changed = bool(self._blockers())
             self._force_base(moment, STATE_NEEDED)
         return super()._accept_state(actors, has_changed)
+
+
+def _tick_in(arguments: bytes) -> Tick:
+    return read_tick(load(arguments)[0][0])
 
 
 def _without_digest(saved: SavedState) -> SavedState:

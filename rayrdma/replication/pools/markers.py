@@ -6,6 +6,8 @@ its code has hung a process. Rule P4 is defined in `rayrdma.replication.pools.po
 
 from __future__ import annotations
 
+from rayrdma.replication.coroutines.blame import Verdict
+
 
 class ExecutionMarkers:
     """Records which member's code is running, so that other processes know whom to blame for a hang or crash (P4).
@@ -15,11 +17,13 @@ class ExecutionMarkers:
     Attributes:
         suspects: the members that must no longer run in the pool: the reason, by actor id.
         has_strikes: whether `fatal_call` may return a reason for any call.
+        verdicts: the tasks of a stand-alone actor that must not run again, by number.
     """
 
     def __init__(self) -> None:
         self.suspects: dict[str, str] = {}
         self.has_strikes = False
+        self.verdicts: dict[int, Verdict] = {}
 
     def start_call(
         self, actor_id: str, method: str, seconds: float, arguments: bytes = b"", is_committed: bool = False
@@ -34,11 +38,20 @@ class ExecutionMarkers:
     def set_nested_call(self, actor_id: str = "", method: str = "") -> None:
         """Record that the running method calls another member's method. Empty arguments record that call's return."""
 
+    def set_task(self, task: int, is_cleanup: bool, call_id: str) -> None:
+        """Record that a coroutine of a stand-alone actor takes a step. An empty ``call_id`` records the step's end.
+
+        Args:
+            task: the number of the task that answers for the step; 0 if the running command does.
+            is_cleanup: whether that task has been cancelled.
+            call_id: the id under which an operator knows it.
+        """
+
     def end_call(self, has_completed: bool = True) -> None:
         """Clear the marker. Only a call that has completed is cleared of the blame for an earlier death."""
 
     def refresh_suspects(self) -> None:
-        """Update ``suspects`` from the markers that other processes have left behind."""
+        """Update ``suspects`` and ``verdicts`` from the markers that other processes have left behind."""
 
     def fatal_call(self, method: str, arguments: bytes) -> str:
         """Return why a call must be refused, such as "crashed its process twice"; empty if it may be executed.

@@ -24,6 +24,8 @@ from rayrdma.replication.coroutines.event_loop.tasks import Task, close_coroutin
 
 MAX_PASSES = 256
 """How often one command goes through the ready callbacks. A task that keeps yielding continues in the next command."""
+ROUNDING_NS = 1000
+"""More than the error of a log time that has been converted to seconds and back."""
 
 
 class Host(Protocol):
@@ -55,6 +57,16 @@ class Host(Protocol):
 
     def is_interruption(self, error: BaseException) -> bool:
         """Return whether an exception has occurred on this replica only, as one from a signal handler has."""
+
+
+class StepWatcher(Protocol):
+    """Observes the steps of tasks in one process. Unlike a `Host`, it must not change the state."""
+
+    def before_step(self, task: Task) -> None:
+        """Record that a task's coroutine is about to run."""
+
+    def after_step(self, children: list[int]) -> None:
+        """Record that the step has ended, and has created the tasks with these numbers."""
 
 
 class Timer(asyncio.TimerHandle):
@@ -104,6 +116,7 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
         next_number: the number of the next task or timer.
         steps: how many steps of tasks have run in this process.
         current: the task that is running.
+        watcher: set only while the leader executes a command for the first time.
         generators: the async generators that have started, and still exist.
         loaded_frames: the other generators and the coroutines that were loaded from their frames, and still exist.
         unlinked: the steps that remain before such coroutines can continue.
@@ -120,6 +133,7 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
         self.timers: dict[int, Timer] = {}
         self.next_number, self.steps = 1, 0
         self.current: Task | None = None
+        self.watcher: StepWatcher | None = None
         self.stored_children: dict[int, deque[int]] = {}
         self.stored_timers: dict[int, deque[tuple[float, int]]] = {}
         self.generators: WeakSet[Any] = WeakSet()
@@ -181,22 +195,21 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
         Yields:
             The tasks whose timers have just fired.
         """
-        first_new, waiting, is_idle = self.next_number, [], not self.ready
+        first_new, has_skipped, is_idle = self.next_number, False, not self.ready
         while (when := self.next_deadline) <= now and self._deadlines[0][1] < first_new:
             owners: list[Task] = []
             # If a task never stops yielding, fire all timers together, so that the command still ends soon.
             while self.next_deadline <= (when if is_idle else now) and self._deadlines[0][1] < first_new:
                 timer = self.timers[heappop(self._deadlines)[1]]
                 if timer.owner in skipped:
-                    waiting.append(timer)
+                    has_skipped = True
                 else:
                     owners += [self.tasks[timer.owner]] if timer.owner in self.tasks else []
                     self.ready.append(self.timers.pop(timer.number))
             is_idle = self.run_until_idle()
             yield owners
-        for timer in waiting:
-            if (timer.when(), timer.number) not in self._deadlines:  # rebuilding the heap has put it back
-                heappush(self._deadlines, (timer.when(), timer.number))
+        if has_skipped:  # put those timers back into the heap
+            self.replace_timers(self.timers)
 
     @property
     def next_deadline(self) -> float:

@@ -215,6 +215,8 @@ class _Driver(Coroutine[Any, Any, Any]):
         state.children = []
         loop.current = self._task
         loop.host.before_step()
+        if loop.watcher is not None:
+            loop.watcher.before_step(self._task)
         try:
             if state.began is None:
                 state.began = loop.host.mark_beginning(self._task)
@@ -234,6 +236,8 @@ class _Driver(Coroutine[Any, Any, Any]):
             return awaited
         finally:
             loop.current = None
+            if loop.watcher is not None:
+                loop.watcher.after_step(state.children)
 
     def _end(self, outcome: BaseException) -> Any:
         task, loop = self._task, self._loop

@@ -1,0 +1,84 @@
+"""Names the task whose code is running, so that a crash or a hang ends that task and no other (rule W7 in `machine`).
+
+One command may resume a thousand tasks, and the next leader may resume them in other commands. Blame therefore goes to
+the task, whose number is the same on every replica.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from rayrdma.replication.coroutines.call_table import CallOrigin
+from rayrdma.replication.coroutines.event_loop.tasks import Task, state_of
+from rayrdma.replication.coroutines.protocol import ON_REQUEST, Tick
+from rayrdma.replication.coroutines.scheduler import Scheduler
+
+
+class Verdict(NamedTuple):
+    """The decision that a task must be ended before it runs again.
+
+    Attributes:
+        task: the task's number.
+        reason: why, as a clause that follows "because".
+        is_cleanup: whether the task was at fault after it had been cancelled, so that it must be closed.
+    """
+
+    task: int
+    reason: str
+    is_cleanup: bool = False
+
+
+class StepMarker:
+    """Marks each step of one command, while the leader executes it for the first time.
+
+    Args:
+        mark: has the parameters of `ExecutionMarkers.set_task`.
+    """
+
+    def __init__(self, scheduler: Scheduler, mark: Callable[[int, bool, str], None]) -> None:
+        self._scheduler = scheduler
+        self._mark = mark
+        self._first_new = scheduler.loop.next_number
+        self._creators: dict[int, int] = {}  # who answers for each task that this command has created
+        self._blamed = 0
+
+    def before_step(self, task: Task) -> None:
+        """Mark the task that answers for a step."""
+        scheduler = self._scheduler
+        state = state_of(task)
+        # The next leader does not have a task that this command has created. A closed task cannot be ended any further.
+        is_known = state.number < self._first_new and not state.is_doomed
+        self._blamed = state.number if is_known else self._creators.get(state.number, 0)
+        workflow = _workflow_of(scheduler, task if is_known else scheduler.loop.tasks.get(self._blamed, task))
+        aborted = scheduler.table.aborted
+        self._mark(self._blamed, self._blamed in aborted or workflow.number in aborted, scheduler.id_of(workflow))
+
+    def after_step(self, children: list[int]) -> None:
+        """Clear the mark, and record who answers for the tasks that the step has created."""
+        self._mark(0, False, "")
+        if children:
+            self._creators |= dict.fromkeys(children, self._blamed)
+
+
+def ending_tick(scheduler: Scheduler, verdict: Verdict) -> Tick | None:
+    """Return the tick that executes a verdict, or None if the task has ended."""
+    task = scheduler.loop.tasks.get(verdict.task)
+    if task is None:
+        return None
+    workflow = _workflow_of(scheduler, task)
+    ended = [task]
+    if verdict.is_cleanup:  # only a root can be closed
+        ended += [family[0] for family in scheduler.roots().values() if task in family[1:]]
+    elif verdict.reason == ON_REQUEST:
+        if workflow is task:
+            return Tick(cancel_id=scheduler.id_of(task))
+        ended.append(workflow)  # the operator has named the call, which may not even await this task
+    # Whoever awaits a guarded task gets the reason as an error. A task group would ignore a plain cancellation.
+    guarded = [each.number for each in ended if not isinstance(each.origin, CallOrigin)]
+    return Tick(abort=[each.number for each in ended], guarded=guarded, force=verdict.is_cleanup, reason=verdict.reason)
+
+
+def _workflow_of(scheduler: Scheduler, task: Task) -> Task:
+    """Return the unfinished call from which a task descends, or else the task itself."""
+    return scheduler.calls.get(state_of(task).ticket, task)

@@ -1,0 +1,256 @@
+"""Rule W7: accepted work ends only by its own fault. A limit delays it, and a task at fault is cancelled alone."""
+
+import asyncio
+import os
+import threading
+import time
+import uuid
+
+import pytest
+import ray
+
+import rayrdma
+from rayrdma.actors.replicated.node import markers
+from rayrdma.actors.replicated.replica.supervisor import DELAYS_JOB
+from rayrdma.actors.replicated.spec import limits
+from rayrdma.replication.consensus.interface import StateTooLarge
+from rayrdma.replication.executor import check_policy
+from rayrdma.replication.executor.coroutines import CoroutineExecutor
+
+pytestmark = [pytest.mark.world(nodes=3), pytest.mark.usefixtures("world")]
+CRASHED = "because it crashed its process twice"
+
+
+class Socket:
+    def __reduce__(self):
+        raise TypeError("a socket cannot be pickled")
+
+
+@rayrdma.step
+async def download():
+    return uuid.uuid4().hex  # each attempt has another answer
+
+
+class Shop:
+    def __init__(self):
+        self.sweeps = []
+        self.shipped = {}
+        self.cleaned = []
+        self.ballast = bytes(100_000)
+        self.opened = asyncio.Event()
+        self.sweeper = asyncio.create_task(self.sweep())
+
+    async def sweep(self):
+        while True:
+            await asyncio.sleep(1)
+            self.sweeps.append(0)
+
+    async def place(self, order, fault="", wait="sleep", cleanup=""):
+        try:
+            if wait == "child":
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(self.place(order, fault))
+                return "shipped"
+            if wait != "nothing":
+                await (self.opened.wait() if wait == "event" else asyncio.sleep(2))
+            if wait == "step":
+                await download()
+            for _ in range(600 * (wait == "yield")):
+                await asyncio.sleep(0)
+            if wait == "new child":
+                await asyncio.create_task(self.place(order, fault, "nothing"))
+        except asyncio.CancelledError:
+            self.act(order, cleanup)
+            self.cleaned.append(order)
+            raise
+        self.act(order, fault)
+        self.shipped[order] = "parcel"
+        return "shipped"
+
+    async def place_many(self, count, faults, wait):
+        orders = (self.place(order, faults.get(order, ""), wait) for order in range(count))
+        results = await asyncio.gather(*orders, return_exceptions=True)
+        return {order: str(result) for order, result in enumerate(results) if result != "shipped"}
+
+    def act(self, order, fault):
+        if fault == "socket":
+            self.socket = Socket()
+        elif fault == "grow":
+            self.shipped[f"label of {order}"] = bytes(1_000_000)
+        elif fault == "shrink":
+            self.ballast = b""
+        elif fault == "crash":
+            os._exit(1)
+        while fault == "spin":
+            time.sleep(0.05)
+
+    def open(self):
+        self.opened.set()
+
+    def fill(self, size):
+        self.ballast += bytes(size)
+
+    @rayrdma.read
+    def counts(self):
+        return len(self.sweeps), len(self.shipped)
+
+    @rayrdma.read
+    def get_cleaned(self):
+        return self.cleaned
+
+
+@pytest.fixture
+def deaths(world):
+    """An entry for each process that has died in the actor's code."""
+    names, add_strike = set(), markers.add_strike
+    world.linker.patch(markers, "add_strike", lambda *args: (names.add(args[1]), add_strike(*args)))
+    return names
+
+
+@pytest.fixture
+def rollbacks(world):
+    """An entry for each rollback."""
+    entries, roll_back = [], CoroutineExecutor._roll_back
+    world.linker.patch(CoroutineExecutor, "_roll_back", lambda *args: (entries.append(0), roll_back(*args)))
+    return entries
+
+
+@pytest.fixture
+def shortage(world):
+    """An event that leaves the nodes no free memory while it is set."""
+    is_short, free_bytes = threading.Event(), limits._free_bytes
+    world.linker.patch(limits, "_free_bytes", lambda reserve: 0 if is_short.is_set() else free_bytes(reserve))
+    return is_short
+
+
+@pytest.fixture
+def all_checked(world):
+    """Make the leader check every command, so that no sample decides which value it finds."""
+    world.linker.patch(check_policy, "may_reach", lambda *args: True)
+
+
+def create(**options):
+    return rayrdma.replicated(**{"machines": 1} | options)(Shop).remote()
+
+
+def place(shop, order, *args, **kwargs):
+    return shop.place.options(call_id=f"order-{order}").remote(order, *args, **kwargs)
+
+
+def failures(shop):
+    return {failure.job: failure.cause for failure in shop.status().failures}
+
+
+def assert_loop_runs(shop):
+    sweeps, _ = shop.counts()
+    time.sleep(2)
+    assert shop.counts()[0] > sweeps
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("wait", ["sleep", "yield"])
+def test_a_shortage_that_passes_only_delays_accepted_work(shortage, wait):
+    shop = create()
+    orders = [place(shop, order, wait=wait) for order in range(3)]
+    time.sleep(0.5)
+    shortage.set()
+    time.sleep(6)
+    with pytest.raises(StateTooLarge):
+        shop.fill(10)
+    assert "cannot continue yet, because the state would take" in failures(shop)[DELAYS_JOB]
+    shortage.clear()
+    assert ray.get(orders, timeout=10) == ["shipped"] * 3
+    assert_loop_runs(shop)
+    status = shop.status()
+    assert (status.failures, status.tasks.failures) == ((), [])
+
+
+@pytest.mark.slow
+def test_in_an_endless_shortage_work_waits_visibly_and_can_be_cancelled(world, shortage, rollbacks):
+    shop = create()
+    orders = [place(shop, order) for order in range(3)]
+    time.sleep(0.5)
+    shortage.set()
+    time.sleep(80)
+    assert len(rollbacks) < 30
+    world.kernel.kill(world.kernel.processes[shop.status().leader.pid])
+    time.sleep(5)
+    assert " and 3 more cannot continue yet" in failures(shop)[DELAYS_JOB]
+    assert "remove data from it, or raise the limit" in failures(shop)[DELAYS_JOB]
+    assert rayrdma.cancel_call(shop, "order-0").state == "cancelled"
+    shortage.clear()
+    assert ray.get(orders[1:], timeout=3) == ["shipped"] * 2
+
+
+@pytest.mark.slow
+def test_a_timer_that_makes_room_fires_behind_those_that_wait_for_it():
+    shop = create(state_bytes=540_000)
+    orders = [place(shop, 0, "grow"), place(shop, 1, "shrink")]
+    assert ray.get(orders, timeout=4) == ["shipped"] * 2
+
+
+@pytest.mark.slow
+def test_a_workflow_that_never_fits_delays_no_other():
+    shop = create(state_bytes=200_000)
+    large, small = place(shop, 0, "grow"), place(shop, 1)
+    assert ray.get(small, timeout=4) == "shipped"
+    assert_loop_runs(shop)
+    assert failures(shop)[DELAYS_JOB].startswith("place (id 'order-0') cannot continue yet")
+    rayrdma.cancel_call(shop, "order-0")
+    with pytest.raises(rayrdma.CallCancelled):
+        ray.get(large)
+    time.sleep(2)
+    assert not failures(shop)
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("machines", [1, 3])
+@pytest.mark.parametrize("wait", ["sleep", "step", "yield", "child", "new child"])
+def test_a_workflow_that_crashes_is_cancelled_alone(deaths, wait, machines):
+    shop = create(machines=machines)
+    orders = [place(shop, order, "crash" * (order == 1), wait) for order in range(3)]
+    with pytest.raises(Exception, match=CRASHED if wait != "child" else "TaskGroup"):
+        ray.get(orders.pop(1), timeout=30)
+    assert ray.get(orders, timeout=10) == ["shipped"] * 2
+    assert_loop_runs(shop)
+    assert shop.get_cleaned() == [1]
+    assert len(deaths) in ((2,) if machines == 1 else (2, 3))  # another node may take over before it has the strike
+
+
+@pytest.mark.slow
+def test_a_workflow_whose_cleanup_crashes_too_is_closed(deaths):
+    shop = create()
+    bad, good = place(shop, 0, "crash", cleanup="crash"), place(shop, 1)
+    with pytest.raises(rayrdma.CallCancelled, match=CRASHED):
+        ray.get(bad, timeout=60)
+    assert (ray.get(good, timeout=10), len(deaths)) == ("shipped", 4)
+
+
+@pytest.mark.slow
+def test_a_new_call_that_wakes_a_crashing_workflow_is_refused():
+    shop = create()
+    place(shop, 0, "crash", "event")
+    with pytest.raises(rayrdma.UsageError, match=r"Shop\.open was aborted"):
+        shop.open()
+    assert shop.status().tasks.calls == {"place": 1}
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("wait", ["sleep", "yield"])
+def test_a_workflow_that_breaks_a_rule_is_cancelled_alone(all_checked, wait):
+    shop = create()
+    result = shop.place_many(3, {1: "socket"}, "sleep") if wait == "sleep" else shop.place_many(1, {0: "socket"}, wait)
+    (error,) = result.values()
+    assert "socket" in error
+    assert_loop_runs(shop)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("fault", "wait"), [("crash", "sleep"), ("crash", "step"), ("socket", "sleep")])
+def test_two_guilty_workflows_among_a_thousand(all_checked, deaths, rollbacks, fault, wait):
+    shop = create()
+    errors = shop.place_many.options(timeout=120)(1000, {300: fault, 900: fault}, wait)
+    assert [*errors] == [300, 900]
+    assert shop.counts()[1] == 998
+    assert len(deaths) == 4 * (fault == "crash")
+    assert len(rollbacks) < 20
