@@ -12,6 +12,7 @@ from ray.exceptions import GetTimeoutError
 
 from rayrdma.actors.replicated.api.call_targets import ActorWrapper
 from rayrdma.actors.replicated.api.handle import Handle
+from rayrdma.actors.replicated.api.unblocking import end_blocking_call
 from rayrdma.actors.replicated.caller.call_router import CallRouter
 from rayrdma.actors.replicated.caller.sessions.abandoned_calls import seconds_until
 from rayrdma.actors.replicated.directory.killing import end_actor
@@ -26,7 +27,7 @@ from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import SHOW_CALLS, SHOW_STATE, TICK
 from rayrdma.replication.coroutines.named_calls import MAX_ID_CHARS, MAX_KEEP_S
 from rayrdma.replication.coroutines.protocol import ForgetCalls, Tick, results_poll
-from rayrdma.replication.inspection.records import CANCELLING, CallFrame, CallInfo
+from rayrdma.replication.inspection.records import CANCELLED, CANCELLING, CallFrame, CallInfo
 from rayrdma.replication.inspection.state import StateView
 from rayrdma.replication.serde.calls import unpack
 from rayrdma.replication.state_machine.context import forbid_in_method
@@ -48,6 +49,8 @@ __all__ = [
 
 T = TypeVar("T")
 TIMEOUT_S = 5.0
+FAILOVER_TIMEOUT_S = 60.0
+"""How long `cancel_call` waits for the next leader, after it has ended one that a call blocked."""
 RETAINED_CALLS = 1_000
 PAGE_CALLS = 200
 """How many calls one read describes. Other calls wait meanwhile."""
@@ -153,6 +156,9 @@ def cancel_call(actor: Handle | str, call_id: str, *, force: bool = False, timeo
 
     The coroutine gets ``asyncio.CancelledError``, so its ``finally`` blocks run. Its earlier changes remain.
 
+    If the call blocks the actor for all of ``timeout``, the leader is killed, and the next one cancels the call at its
+    latest ``await``. A blocking call that has not awaited anything is refused. Its method's name can serve as its id.
+
     Args:
         actor: the actor's handle, or the name of a running actor.
         call_id: an id from `list_calls`, or the name of a task.
@@ -165,7 +171,12 @@ def cancel_call(actor: Handle | str, call_id: str, *, force: bool = False, timeo
         UnknownCall: the actor has no such call.
     """
     reader = _Reader(actor, timeout)
-    call = reader.details(call_id, False)
+    try:
+        call = reader.details(call_id, False)
+    except GetTimeoutError:
+        if (blocking := end_blocking_call(reader.name, call_id, force)) is None:
+            raise
+        return _confirm_failover(reader, call_id, force, is_in_log=bool(blocking.marker.task), timeout=timeout)
     if call.ended is not None or (call.state == CANCELLING and not force):
         return call
     try:
@@ -173,6 +184,20 @@ def cancel_call(actor: Handle | str, call_id: str, *, force: bool = False, timeo
     except GetTimeoutError:
         raise GetTimeoutError(f"{reader.name!r} has not confirmed the cancellation; check with rayrdma calls") from None
     return reader.query(CallInfo, "details", call.id, False) or replace(call, state=state or "finished")
+
+
+def _confirm_failover(reader: _Reader, call_id: str, force: bool, is_in_log: bool, timeout: float) -> CallInfo:
+    """Wait until the next leader has ended a call that blocked the previous one, and return that call."""
+    deadline = monotonic() + FAILOVER_TIMEOUT_S
+    while monotonic() < deadline:
+        try:
+            if is_in_log:  # a read could overtake the cancellation, but no command can
+                reader.router.call(TICK, Tick().args, {}, timeout, False)
+            return reader.query(CallInfo, "details", call_id, False) or CallInfo(call_id, CANCELLED, "")
+        except GetTimeoutError:
+            # The next leader may still be starting. It may also have run the call again before it had the strike.
+            end_blocking_call(reader.name, call_id, force)
+    raise GetTimeoutError(f"{reader.name!r} has not confirmed the cancellation; check with rayrdma calls")
 
 
 def forget_calls(

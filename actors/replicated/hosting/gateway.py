@@ -38,6 +38,7 @@ from rayrdma.actors.replicated.node.markers import has_uncommitted_death
 from rayrdma.actors.replicated.node.membership import ReplicaId
 from rayrdma.actors.replicated.node.segments import MachineShares
 from rayrdma.actors.replicated.persistence.ownership import check_storage_is_shared
+from rayrdma.actors.replicated.replica.blocked_leader import RunningCall, end_running_call, find_running_call
 from rayrdma.actors.replicated.replica.directory_protocol import Directory
 from rayrdma.actors.replicated.replica.runner import LocalReplica
 from rayrdma.actors.replicated.replica.supervisor import RESTART_JOB
@@ -263,6 +264,16 @@ class Gateway:
         """Return the result of `list_calls` if one of the calls blocks the leader in this process; otherwise none."""
         replica = self._replica
         return [] if replica is None else replica.reporter.blocked_calls(retained)
+
+    @ray_method(concurrency_group=CALLS_GROUP, max_task_retries=0)  # type: ignore[untyped-decorator]
+    def running_call(self) -> RunningCall | None:
+        """Return what the leader is executing, if it runs on this node."""
+        return find_running_call(self._log_directory.path)
+
+    @ray_method(concurrency_group=CALLS_GROUP, max_task_retries=0)  # type: ignore[untyped-decorator]
+    def end_running_call(self, call: RunningCall, call_id: str) -> None:
+        """Kill the leader of a single-node actor if it is still in this call, which the next leader then cancels."""
+        end_running_call(self._log_directory.path, call, call_id, None)
 
     @ray_method(concurrency_group=STATUS_GROUP)  # type: ignore[untyped-decorator]
     def status(self, members: str = "") -> Status:

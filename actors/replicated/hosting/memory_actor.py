@@ -40,6 +40,7 @@ from rayrdma.actors.replicated.node.heartbeats import EXECUTING, heartbeat_regio
 from rayrdma.actors.replicated.node.log_directory import LogDirectory
 from rayrdma.actors.replicated.node.markers import add_strike, is_executing
 from rayrdma.actors.replicated.node.segments import VERBS_LOG, MachineShares
+from rayrdma.actors.replicated.replica.blocked_leader import RunningCall, end_running_call, find_running_call
 from rayrdma.actors.replicated.replica.watchdog import PoolWatchdog, StrikeForwarder
 from rayrdma.actors.replicated.spec.status import Failure, local_failures
 from rayrdma.model.operations import READ_REGION
@@ -179,6 +180,15 @@ class LogMemoryHost:
         # The broadcast also reaches the node that raised the strike, which has it already.
         if self._log_directory.path.name not in name:
             add_strike(self._log_directory.path, name, strike)
+
+    def running_call(self) -> RunningCall | None:
+        """Return what the leader is executing, if it runs on this node."""
+        return find_running_call(self._log_directory.path)
+
+    def end_running_call(self, call: RunningCall, call_id: str) -> None:
+        """Kill the leader if it is still in this call, which the next leader then cancels, on whichever node."""
+        forward = None if self._forwarder is None else self._forwarder.forward
+        end_running_call(self._log_directory.path, call, call_id, forward)
 
     def _serve(self, share: int, process: int) -> FrameHandler:
         if share == BLOB_PART:

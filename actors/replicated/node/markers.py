@@ -35,9 +35,9 @@ OUTER_CALL_LAYOUT = struct.Struct(f"=??QdI16s{MAX_METHOD_BYTES}s")
 NESTED_CALL_LAYOUT = struct.Struct(f"=Q16s{MAX_METHOD_BYTES}s")
 CALL_LAYOUT = struct.Struct(f"{OUTER_CALL_LAYOUT.format}{NESTED_CALL_LAYOUT.format[1:]}??")
 TASK_LAYOUT = struct.Struct(f"=Q??{4 * MAX_ID_CHARS}s")
-MARKER_LAYOUT = struct.Struct(f"{CALL_LAYOUT.format}{TASK_LAYOUT.format[1:]}")
+MARKER_LAYOUT = struct.Struct(f"{CALL_LAYOUT.format}{TASK_LAYOUT.format[1:]}?")
 STARTED_CALL_LAYOUT = struct.Struct(f"=2xQdI16s{MAX_METHOD_BYTES}s{NESTED_CALL_LAYOUT.size}x??{TASK_LAYOUT.size}x")
-"""`MARKER_LAYOUT` without the fields that are zero when a call starts."""
+"""`MARKER_LAYOUT` without the fields that are zero when a call starts, and without the last, which never changes."""
 TASK, CLEANUP = "@task", "@cleanup"
 """Stand for the method in the `CallKey` of a task, before and after its cancellation."""
 
@@ -60,6 +60,7 @@ class CallMarker(NamedTuple):
         is_retry: whether this is a first execution, and the process knows that an earlier attempt killed a process.
         task, is_cleanup, call_id: the step of a coroutine that is running now, as in `ExecutionMarkers.set_task`.
         is_task_retry: whether the process knows that an earlier step of that task killed a process.
+        is_hosted: whether the process is one of the actor's own, and not a user's program that has joined it.
     """
 
     stands: bool
@@ -78,6 +79,7 @@ class CallMarker(NamedTuple):
     is_cleanup: bool
     is_task_retry: bool
     call_id: bytes
+    is_hosted: bool
 
     @property
     def is_uncommitted(self) -> bool:
@@ -109,6 +111,7 @@ class Strike(Record, frozen=True):
         why: the reason that the status shows if the member is moved.
         is_committed: whether the call was already in the log.
         reason: what the call did, such as "crashed its process twice".
+        cancelled_id: the id by which an operator has cancelled a task; otherwise empty.
     """
 
     origin: str
@@ -117,6 +120,7 @@ class Strike(Record, frozen=True):
     why: str
     is_committed: bool = False
     reason: str = ""
+    cancelled_id: str = ""
 
 
 _decode_strike = msgspec.msgpack.Decoder(Strike).decode
@@ -185,9 +189,13 @@ def record_strike(directory: Path, pid: int, marker: CallMarker, count: int, rea
     add_strike(directory, f"strike-{pid}", ENCODE(Strike(blamed, call, count, why, marker.is_committed, reason)))
 
 
-def record_task_strike(directory: Path, pid: int, marker: CallMarker, count: int, reason: str) -> None:
+def record_task_strike(
+    directory: Path, pid: int, marker: CallMarker, count: int, reason: str, cancelled_id: str = ""
+) -> None:
     """Publish a strike against the task that a marker names. ``reason`` follows "because"."""
-    strike = Strike("", task_key(marker.task, marker.is_cleanup), count, reason, reason=reason)
+    strike = Strike(
+        "", task_key(marker.task, marker.is_cleanup), count, reason, reason=reason, cancelled_id=cancelled_id
+    )
     add_strike(directory, f"strike-{pid}", ENCODE(strike))
 
 
@@ -195,6 +203,10 @@ def reap_if_dead(directory: Path, pid: int, marker: CallMarker) -> bool:
     """Return whether a process has died. If so, delete its marker, and record a strike if the marker was set."""
     if not is_process_dead(pid):
         return False
+    if marker.is_stand_alone_attempt:
+        # An operator's strike must count from now, because the successor may have taken long to load its state.
+        with contextlib.suppress(FileNotFoundError):
+            add_strike(directory, f"strike-{pid}-renewed", (directory / f"strike-{pid}").read_bytes())
     # A retry counts for both deaths, because the first strike may have expired during a slow call.
     # A new call answers for the tasks that it wakes, because refusing it harms no accepted work.
     if marker.stands and marker.task and marker_text(marker.method) in LOOP_COMMANDS:

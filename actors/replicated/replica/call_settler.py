@@ -30,9 +30,10 @@ from rayrdma.actors.replicated.replica.call_code import CallCode
 from rayrdma.actors.replicated.replica.local_calls import LocalCalls
 from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
 from rayrdma.model.errors import EnvironmentProblem, UsageError
-from rayrdma.replication.consensus.interface import SETTLE
+from rayrdma.replication.consensus.interface import SETTLE, StateTooLarge
 from rayrdma.replication.coroutines.protocol import StateNotCopyable
 from rayrdma.replication.pools.member_table import NotHere
+from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.serde.calls import error_in, pack
 from rayrdma.replication.state_machine.outbox_records import OutsideCall
 from rayrdma.steady_clock import monotonic
@@ -40,6 +41,8 @@ from rayrdma.steady_clock import monotonic
 MAX_SETTLED_CALLS, MAX_SETTLED_BYTES = 256, 1 << 15
 """From how many answers, or what size of them, a command takes no more."""
 SETTLE_TIMEOUT_S, SETTLE_RETRY_S = 5.0, 0.2
+MAX_ROOM_DELAY_S = 10.0
+"""The longest pause before answers that were refused at the size limit are sent again. Each try costs a rollback."""
 DRAIN_POLL_S = 0.02
 
 CallKey: TypeAlias = tuple[str, str]
@@ -79,6 +82,8 @@ class CallSettler:
         self._calls = calls
         self._code = code
         self._waiting: dict[CallKey, str] = {}  # why each of these failed tasks stays pending until a restore
+        self._without_room: dict[CallKey, Exception] = {}  # the answers that wait at the size limit (rule W7)
+        self._room_delay_s = self._room_retry_at = 0.0
         self._sessions: SessionPool | None = None
         self._arrived: deque[CallKey] = deque()
         self._job = Job(supervisor.spec.origin, "logging the results of calls", self._run, SETTLE_RETRY_S)
@@ -157,6 +162,10 @@ class CallSettler:
         with supervisor.lock:
             self._release_waiting()
             keys = [self._arrived.popleft() for _ in range(len(self._arrived))]
+            started = monotonic()
+            if is_retry_due := started >= self._room_retry_at:
+                keys += self._without_room
+                self._without_room = {}
             for key in keys if supervisor.is_leader else ():
                 if self.find(key) is None:  # a blocking wait has settled it, or its command was rolled back
                     self.flights.pop(key, None)
@@ -167,12 +176,25 @@ class CallSettler:
             self.flights.clear()
             return NEVER
         finally:
-            self._arrived.extend(key for key in unsettled if key in self.flights)
+            self._arrived.extend(key for key in unsettled if key in self.flights and key not in self._without_room)
+        if is_retry_due:
+            self._schedule_room_retry(monotonic() - started)
         if errors:
             raise errors[0]
+        if self._without_room:
+            cause = next(iter(self._without_room.values()))
+            raise EnvironmentProblem(f"the results of steps or calls cannot be delivered yet, because {cause}")
         if self._waiting:  # the status shows this, and the job runs again
             raise EnvironmentProblem(next(iter(self._waiting.values())))
         return NEVER
+
+    def _schedule_room_retry(self, spent_s: float) -> None:
+        """Choose when to send the answers without room again. Callers get at least as much time as an attempt takes."""
+        if self._without_room:
+            self._room_delay_s = min(max(2 * self._room_delay_s, SETTLE_RETRY_S), MAX_ROOM_DELAY_S)
+            self._room_retry_at = monotonic() + max(self._room_delay_s, spent_s)
+        else:
+            self._room_delay_s = 0.0
 
     def _release_waiting(self) -> None:
         """Forget the waiting tasks that another leader repeats, and settle those that were cancelled."""
@@ -237,11 +259,22 @@ class CallSettler:
             return []
         if len(batch) > 1:
             return [error for key, answer in batch.items() for error in self._settle({key: answer})]
+        ((key, answer),) = batch.items()
+        if isinstance(refusal, StateTooLarge) and len(answer) <= self._state_bytes(key[0]):
+            self._without_room[key] = refusal
+            return []
         # Such an answer would be refused again, so the waiting code gets the reason instead.
         if isinstance(refusal, UsageError) and not isinstance(refusal, StateNotCopyable):
             error = UsageError(f"the call has finished, but its result was discarded: {refusal}")
             refusal = self._log(dict.fromkeys(batch, failure(error)))
         return [] if refusal is None else [refusal]
+
+    def _state_bytes(self, sender: str) -> int:
+        """Return a sender's configured size limit. Unlike the limit of its node, that does not pass."""
+        machine = self._supervisor.incarnation.machine
+        if isinstance(machine, Pool) and (record := machine.records.get(sender)) is not None:
+            return record.state_bytes
+        return self._supervisor.spec.shape.state_bytes
 
     def _log(self, batch: dict[CallKey, bytes]) -> Exception | None:
         """Send one command, and return the error with which the leader has refused it, if any."""

@@ -193,7 +193,7 @@ class Incarnation:
             owns_process=modules is not USER_PROCESS_MODULES,
         )
         signer = Signer(id)
-        markers = SharedMarkers(log_dir.path)
+        markers = SharedMarkers(log_dir.path, is_hosted=modules is not USER_PROCESS_MODULES)
         self.clock = log_clock(log_dir.path, spec.origin)
         if isinstance(board, MultiNodeBoard):
             self.clock.is_reachable = partial(getattr, board, "was_reachable")

@@ -2,9 +2,9 @@
 
 1. Before a process runs a user's code, it sets its *marker* (see ``node/markers.py``). It clears the marker afterwards.
 2. In a pool, the `PoolWatchdog` of another process kills the process if one marker stays set for too long.
-3. The marker of a dead process becomes a *strike*. A kill by the watchdog counts as two strikes. Any other death counts
-   as one, because something unrelated may have killed the process, and as less during a committed call. A single strike
-   is withdrawn if the same call later completes.
+3. The marker of a dead process becomes a *strike*. A kill by the watchdog, or by `blocked_leader`, counts as two
+   strikes. Any other death counts as one, because something unrelated may have killed the process, and as less during a
+   committed call. A single strike is withdrawn if the same call later completes.
 4. A call with two strikes is *fatal*. The next leader refuses it until the strikes expire. A death in a task that a
    timer or an answer has resumed counts against that task instead, and the next leader cancels it.
 5. In a pool, the member with two strikes is a *suspect*, and the next leader has it moved out to its own processes
@@ -81,7 +81,7 @@ _pack_marker = STARTED_CALL_LAYOUT.pack_into
 class SharedMarkers(ExecutionMarkers):
     """The writer of this process's marker, and the reader of the strikes that other processes have left."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, is_hosted: bool = True) -> None:
         super().__init__()
         self._directory, self._marker_count, self._nested_count = directory, 0, 0
         self._unsafe: set[str] = set()  # the suspects that have failed outside a first execution or a read
@@ -97,6 +97,7 @@ class SharedMarkers(ExecutionMarkers):
             # Allocate now, because touching a sparse page on a full /dev/shm raises SIGBUS.
             os.posix_fallocate(file.fileno(), 0, MARKER_LAYOUT.size)
             self._marker = mmap.mmap(file.fileno(), MARKER_LAYOUT.size)
+        self._marker[MARKER_LAYOUT.size - 1] = is_hosted
         # Leave a stand-alone leader's marker to the next term. Its strike could expire while a large state is loaded.
         self._refresh(lambda marker: not marker.is_stand_alone_attempt)
 
@@ -186,7 +187,7 @@ class SharedMarkers(ExecutionMarkers):
         called, method, _, checksum = strike.call
         if method in (TASK, CLEANUP):
             if method == CLEANUP or checksum not in self.verdicts:  # a task whose cleanup is at fault must be closed
-                self.verdicts[checksum] = Verdict(checksum, strike.reason, method == CLEANUP)
+                self.verdicts[checksum] = Verdict(checksum, strike.reason, method == CLEANUP, strike.cancelled_id)
         elif checksum and not strike.is_committed:  # loading and pickling have no arguments, and so no checksum
             self._fatal_calls[called, method, checksum] = strike
             is_new = strike.origin and strike.origin not in self.suspects

@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
+from rayrdma.replication.coroutines.by_id import task_with_id
 from rayrdma.replication.coroutines.call_table import CallOrigin
 from rayrdma.replication.coroutines.event_loop.tasks import Task, state_of
-from rayrdma.replication.coroutines.protocol import ON_REQUEST, Tick
+from rayrdma.replication.coroutines.protocol import Tick
 from rayrdma.replication.coroutines.scheduler import Scheduler
 
 
@@ -22,11 +23,13 @@ class Verdict(NamedTuple):
         task: the task's number.
         reason: why, as a clause that follows "because".
         is_cleanup: whether the task was at fault after it had been cancelled, so that it must be closed.
+        cancelled_id: the id that an operator has named: the task's own, or its call's. Empty if there was no request.
     """
 
     task: int
     reason: str
     is_cleanup: bool = False
+    cancelled_id: str = ""
 
 
 class StepMarker:
@@ -66,14 +69,14 @@ def ending_tick(scheduler: Scheduler, verdict: Verdict) -> Tick | None:
     task = scheduler.loop.tasks.get(verdict.task)
     if task is None:
         return None
-    workflow = _workflow_of(scheduler, task)
     ended = [task]
     if verdict.is_cleanup:  # only a root can be closed
         ended += [family[0] for family in scheduler.roots().values() if task in family[1:]]
-    elif verdict.reason == ON_REQUEST:
-        if workflow is task:
+    elif verdict.cancelled_id:
+        named = task_with_id(scheduler, verdict.cancelled_id)
+        if named is None or named is task:
             return Tick(cancel_id=scheduler.id_of(task))
-        ended.append(workflow)  # the operator has named the call, which may not even await this task
+        ended.append(named)  # the operator has named the call, which may not even await this task
     # Whoever awaits a guarded task gets the reason as an error. A task group would ignore a plain cancellation.
     guarded = [each.number for each in ended if not isinstance(each.origin, CallOrigin)]
     return Tick(abort=[each.number for each in ended], guarded=guarded, force=verdict.is_cleanup, reason=verdict.reason)

@@ -1,6 +1,7 @@
 """Rule W7: accepted work ends only by its own fault. A limit delays it, and a task at fault is cancelled alone."""
 
 import asyncio
+import contextlib
 import os
 import threading
 import time
@@ -16,6 +17,7 @@ from rayrdma.actors.replicated.spec import limits
 from rayrdma.replication.consensus.interface import StateTooLarge
 from rayrdma.replication.executor import check_policy
 from rayrdma.replication.executor.coroutines import CoroutineExecutor
+from tests.simulated import in_client
 
 pytestmark = [pytest.mark.world(nodes=3), pytest.mark.usefixtures("world")]
 CRASHED = "because it crashed its process twice"
@@ -29,6 +31,16 @@ class Socket:
 @rayrdma.step
 async def download():
     return uuid.uuid4().hex  # each attempt has another answer
+
+
+@rayrdma.step
+async def pack():
+    await asyncio.sleep(2)
+
+
+@ray.remote
+def label():
+    time.sleep(2)
 
 
 class Shop:
@@ -51,7 +63,9 @@ class Shop:
                 async with asyncio.TaskGroup() as group:
                     group.create_task(self.place(order, fault))
                 return "shipped"
-            if wait != "nothing":
+            if wait in ("slow step", "task"):
+                await (label.remote() if wait == "task" else pack())
+            elif wait != "nothing":
                 await (self.opened.wait() if wait == "event" else asyncio.sleep(2))
             if wait == "step":
                 await download()
@@ -103,7 +117,7 @@ class Shop:
 def deaths(world):
     """An entry for each process that has died in the actor's code."""
     names, add_strike = set(), markers.add_strike
-    world.linker.patch(markers, "add_strike", lambda *args: (names.add(args[1]), add_strike(*args)))
+    world.linker.patch(markers, "add_strike", lambda *args: (names.add(args[1].split("-")[1]), add_strike(*args)))
     return names
 
 
@@ -163,6 +177,22 @@ def test_a_shortage_that_passes_only_delays_accepted_work(shortage, wait):
     assert_loop_runs(shop)
     status = shop.status()
     assert (status.failures, status.tasks.failures) == ((), [])
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("wait", ["slow step", "task"])
+def test_a_shortage_only_delays_the_answers_of_steps_and_tasks(shortage, rollbacks, wait):
+    shop = create()
+    rayrdma.cancel_call(shop, "@task-1")
+    orders = [place(shop, order, wait=wait) for order in range(3)]
+    time.sleep(0.5)
+    shortage.set()
+    time.sleep(12)
+    assert "cannot be delivered yet, because the state would take" in failures(shop)["logging the results of calls"]
+    assert len(rollbacks) < 40
+    shortage.clear()
+    assert ray.get(orders, timeout=15) == ["shipped"] * 3
+    assert not failures(shop)
 
 
 @pytest.mark.slow
@@ -254,3 +284,100 @@ def test_two_guilty_workflows_among_a_thousand(all_checked, deaths, rollbacks, f
     assert shop.counts()[1] == 998
     assert len(deaths) == 4 * (fault == "crash")
     assert len(rollbacks) < 20
+
+
+def cancel(shop, call_id, **options):
+    return rayrdma.cancel_call(shop, call_id, timeout=1, **options).state
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("options", [{}, {"machines": 3}, {"replicas": 1}], ids=str)
+@pytest.mark.parametrize("wait", ["step", "sleep", "child", "new child"])
+def test_cancel_ends_a_workflow_that_spins(world, deaths, wait, options):
+    shop = create(**options)
+    good, bad = place(shop, 0, wait=wait), place(shop, 1, "spin", wait)
+    time.sleep(4)
+    assert (cancel(shop, "order-1"), len(deaths)) == ("cancelled", 1)
+    with pytest.raises(rayrdma.CallCancelled, match="cancel_call has requested"):
+        ray.get(bad, timeout=10)
+    assert ray.get(good, timeout=10) == "shipped"
+    assert shop.get_cleaned() == [1] * (1 + (wait == "child"))
+    world.kernel.kill(world.kernel.processes[shop.status().leader.pid])
+    assert_loop_runs(shop)
+
+
+@pytest.mark.slow
+def test_a_workflow_that_spun_stays_cancelled_after_its_strike_and_a_restore(tmp_path):
+    shop = rayrdma.replicated(Shop).options(name="shop", storage_path=str(tmp_path)).remote()
+    place(shop, 0, "spin", "step")
+    time.sleep(4)
+    assert cancel(shop, "order-0") == "cancelled"
+    rayrdma.stop_actor(shop)
+    shop = rayrdma.get_actor("shop", storage_path=str(tmp_path))
+    assert_loop_runs(shop)
+    assert rayrdma.describe_call(shop, "order-0").state == "cancelled"
+
+
+@pytest.mark.slow
+def test_cancel_names_the_call_that_blocks_the_actor_and_kills_nothing_for_another(deaths):
+    shop = create()
+    place(shop, 0, wait="event")
+    place(shop, 1, "spin")
+    place(shop, 2, "spin")
+    time.sleep(3)
+    for innocent in "order-0", "typo":
+        with pytest.raises(ray.exceptions.GetTimeoutError, match="because 'order-1' blocks it; cancel that first"):
+            cancel(shop, innocent)
+    assert not deaths
+    with contextlib.suppress(ray.exceptions.GetTimeoutError):  # the next one may block before this is confirmed
+        cancel(shop, "order-1")
+    time.sleep(1)
+    assert cancel(shop, "order-2") == "cancelled"
+    assert (shop.get_cleaned(), shop.status().tasks.calls) == ([1, 2], {"place": 1})
+
+
+@pytest.mark.slow
+def test_a_cleanup_that_spins_is_ended_only_by_force():
+    shop = create()
+    place(shop, 0, "spin", cleanup="spin")
+    time.sleep(3)
+    with pytest.raises(rayrdma.UsageError, match=r"the cleanup of 'order-0' blocks .* --force"):
+        cancel(shop, "order-0")
+    assert cancel(shop, "order-0", force=True) == "cancelled"
+    assert_loop_runs(shop)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("call_id", ["order-0", "act"])
+def test_a_call_that_spins_before_it_is_in_the_log_is_refused(world, call_id):
+    shop = create()
+    call = (
+        (lambda each: each.act(0, "spin"))
+        if call_id == "act"
+        else lambda each: ray.get(place(each, 0, "spin", "nothing"))
+    )
+    blocked = in_client(world, call, shop)
+    time.sleep(1)
+    assert cancel(shop, call_id) == "cancelled"
+    with pytest.raises(rayrdma.UsageError, match="changed nothing, because it blocked the actor until rayrdma cancel"):
+        blocked.result(10)
+    assert_loop_runs(shop)
+
+
+@pytest.mark.slow
+def test_cancel_does_not_kill_a_program_that_has_joined_the_actor(world):
+    shop = create()
+
+    def join(handle):
+        handle.join(leads=True)
+        time.sleep(100)
+
+    program = in_client(world, join, shop).process
+    time.sleep(3)
+    place(shop, 0, "spin")
+    time.sleep(3)
+    with pytest.raises(rayrdma.UsageError, match=f"inside your program with pid {program.pid}.*end that program"):
+        cancel(shop, "order-0")
+    world.kernel.kill(program)
+    time.sleep(3)
+    assert cancel(shop, "order-0") == "cancelled"

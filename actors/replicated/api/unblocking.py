@@ -1,0 +1,68 @@
+"""The part of `cancel_call` for an actor that does not respond, because the call to cancel never yields."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from typing import Any
+
+import ray
+from ray.exceptions import GetTimeoutError, RayActorError, RayError
+
+from rayrdma.actors.ray_support.head import head
+from rayrdma.actors.ray_support.nodes import actors_of
+from rayrdma.actors.replicated.caller.refs.ray_actors import gateways_of
+from rayrdma.actors.replicated.replica.blocked_leader import RunningCall
+from rayrdma.model.errors import UsageError
+
+QUERY_TIMEOUT_S = 2.0
+"""How long the Ray actors have to respond. The leader's own does not, if the call holds the GIL."""
+BLOCKED_AFTER_S = 0.5
+"""How long a leader must stay in one step before it counts as blocked, and not just busy."""
+
+
+def end_blocking_call(name: str, call_id: str, force: bool) -> RunningCall | None:
+    """Start a failover if the call with this id blocks an actor, and return that call. Return None if none does.
+
+    Raises:
+        GetTimeoutError: another call blocks the actor.
+        UsageError: the call must not be ended in this way.
+    """
+    if not head().is_reachable():
+        return None
+    # Only a memory actor can inform the other nodes, and only an actor on several nodes has those.
+    hosts = [*(actors_of(name, r"/memory-\d+") or gateways_of(name)).values()]
+    earlier = _running_calls(hosts)
+    time.sleep(BLOCKED_AFTER_S)
+    blocked = {call: host for call, host in _running_calls(hosts).items() if call in earlier and call.ids}
+    if not blocked:
+        return None
+    call = next((each for each in blocked if call_id in each.ids), next(iter(blocked)))
+    _check_request(name, call, call_id, force)
+    with contextlib.suppress(RayActorError, GetTimeoutError):  # the host may be the process that it kills
+        ray.get(blocked[call].end_running_call.remote(call, call_id), timeout=QUERY_TIMEOUT_S)
+    return call
+
+
+def _check_request(name: str, call: RunningCall, call_id: str, force: bool) -> None:
+    if call_id not in call.ids:
+        raise GetTimeoutError(f"{name!r} does not respond, because {call.ids[0]!r} blocks it; cancel that first")
+    if call.marker.is_cleanup and not force:
+        raise UsageError(f"the cleanup of {call_id!r} blocks {name!r}; cancel it with --force or force=True")
+    if not call.marker.is_hosted:
+        raise UsageError(
+            f"{call_id!r} blocks {name!r} inside your program with pid {call.pid}, which has joined the actor; "
+            "end that program, and cancel the call again"
+        )
+
+
+def _running_calls(hosts: list[Any]) -> dict[RunningCall, Any]:
+    """Return what the leaders execute, each with a Ray actor on its node. A deposed leader may be among them."""
+    queries = [host.running_call.remote() for host in hosts]
+    ray.wait(queries, num_returns=len(queries), timeout=QUERY_TIMEOUT_S)
+    found = {}
+    for host, query in zip(hosts, queries, strict=True):
+        with contextlib.suppress(RayError):  # it is restarting, or does not respond
+            if (call := ray.get(query, timeout=0)) is not None:
+                found[call] = host
+    return found
