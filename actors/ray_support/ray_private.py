@@ -71,6 +71,8 @@ EXPORT_SETUP_HOOK = "ray._private.runtime_env.setup_hook.export_setup_func_calla
 RUN_SETUP_HOOK = "ray._private.runtime_env.setup_hook.load_and_execute_setup_hook"
 SETUP_HOOK_VARIABLE = "ray._private.ray_constants.WORKER_PROCESS_SETUP_HOOK_ENV_VAR"
 """If Ray lacks these names, `export_setup_hook` raises, and so do the tasks of an actor that has shipped modules."""
+EXPORT_FUNCTION = "ray._private.function_manager.FunctionActorManager.export"
+"""If Ray lacks this name, an actor's first call of each task blocks all its calls while Ray's head is away."""
 
 _in_background = ContextVar("whether this thread or task must not start a Ray", default=False)
 

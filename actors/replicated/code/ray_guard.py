@@ -8,6 +8,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterator
 from functools import cache, wraps
+from importlib import import_module
 from pkgutil import resolve_name
 from types import ModuleType
 from typing import Any
@@ -98,6 +99,9 @@ def _ray_patches(ray: ModuleType) -> Iterator[Patch]:
         # A class that did `from ray import get` looks it up in the defining module when it is unpickled.
         if isinstance(owner, ModuleType):
             yield replace_attribute(sys.modules[function.__module__], name, function)
+    head_requests = import_module("rayrdma.actors.ray_support.head_requests")  # it imports Ray
+    for replacement in head_requests.export_replacements():
+        yield replace_attribute(*replacement)
 
 
 def _dataset_patches(module: ModuleType) -> Iterator[Patch]:

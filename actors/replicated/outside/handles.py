@@ -7,7 +7,7 @@ import secrets
 import uuid
 from collections.abc import Callable
 from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any
 
 import msgspec
@@ -17,6 +17,7 @@ from ray.exceptions import ActorDiedError
 from ray.experimental.internal_kv import _internal_kv_get, _internal_kv_put
 from ray.util import list_named_actors
 
+from rayrdma.actors.ray_support.head_requests import ask_head
 from rayrdma.actors.ray_support.nodes import NAMESPACE, connection
 from rayrdma.actors.ray_support.ray_private import ActorFacts, actor_facts
 from rayrdma.actors.replicated.common.fork_hooks import forks
@@ -128,7 +129,7 @@ def durable_handle(handle: Any) -> DurableHandle:
         return handle
     if handle not in _records:
         forks.require_ray()
-        _records[handle] = outside_method(_describe, handle)
+        _records[handle] = ask_head((_describe, handle), partial(outside_method, _describe, handle))
     return DurableHandle(_records[handle])
 
 
@@ -164,14 +165,17 @@ def _cluster_id() -> bytes:
 def real_handle(encoded: bytes) -> Any:
     """Return Ray's handle for an encoded `HandleRecord`. Raise ActorDiedError if this cluster lacks the actor."""
     key = connection(), encoded
-    if key in _real_handles:
-        return _real_handles[key]
-    record = read_record(encoded)
+    if key not in _real_handles:
+        _real_handles.setdefault(key, ask_head(key, partial(_find_actor, read_record(encoded))))
+    return _real_handles[key]
+
+
+def _find_actor(record: HandleRecord) -> Any:
     if record.cluster == _cluster_id():
-        return _real_handles.setdefault(key, pickle.loads(record.pickled))
+        return pickle.loads(record.pickled)
     with suppress(ValueError):
         if record.facts.name:
-            return _real_handles.setdefault(key, ray.get_actor(record.facts.name, namespace=record.namespace))
+            return ray.get_actor(record.facts.name, namespace=record.namespace)
     error = ActorDiedError()
     remedy = (
         f"create one named {record.facts.name!r}" if record.facts.name else "create another, and replace the handle"

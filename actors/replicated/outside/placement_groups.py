@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 from typing import Any
 
 import ray
 from ray.util.scheduling_strategies import PlacementGroupSchedulingStrategy
 
+from rayrdma.actors.ray_support.head_requests import ask_head
 from rayrdma.actors.ray_support.nodes import connection
 from rayrdma.actors.replicated.outside.calls import PUT_LATER
 from rayrdma.actors.replicated.outside.context import begin_effect, outside_method, writing_machine
@@ -38,6 +40,6 @@ def check_group_exists(options: Mapping[str, Any], error_type: type[Exception]) 
     if group is None or isinstance(group, str) or group.is_empty:
         return
     key = connection(), group.id.hex()
-    if key not in _known_groups and not ray.util.placement_group_table(group):
+    if key not in _known_groups and not ask_head(key, partial(ray.util.placement_group_table, group)):
         raise error_type("its placement group has ended with its cluster; create another, and replace the old one")
     _known_groups.add(key)

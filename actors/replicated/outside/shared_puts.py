@@ -50,7 +50,7 @@ class SharedPuts:
             yield used
         finally:
             _FIND_OR_PUT.reset(token)
-        self._latest = used or self._latest
+            self._latest = used or self._latest  # a call that has to wait for Ray's head is tried again
 
     def release_unused(self) -> None:
         """Free the values that no unfinished call holds."""

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any
+from weakref import WeakValueDictionary
 
 import ray
 from ray.exceptions import ActorUnavailableError, TaskUnschedulableError, WorkerCrashedError
 
+from rayrdma.actors.ray_support.head_requests import ask_head
 from rayrdma.actors.replicated.outside.actors import KILL
 from rayrdma.actors.replicated.outside.answers import failure
 from rayrdma.actors.replicated.outside.handles import real_handle
@@ -23,13 +25,19 @@ NO_RESULT = dump(None, "the result")
 
 
 def _load_function(callee: bytes, variables: Variables) -> Any:
-    function, options = load_received(callee)
-    options |= environment_option(options, variables)
-    return ray.remote(**options)(function) if options else ray.remote(function)
+    loaded = _functions_in_use.get((callee, variables))
+    if loaded is None:
+        function, options = load_received(callee)
+        options |= environment_option(options, variables)
+        loaded = ray.remote(**options)(function) if options else ray.remote(function)
+        _functions_in_use[callee, variables] = loaded
+    return loaded
 
 
 # Cached, because Ray would treat each copy as a new function and export it again.
 _function_of = per_process(lambda: lru_cache(maxsize=256)(_load_function))
+# More functions than the cache holds may wait for their export, and each must still be the same one afterwards.
+_functions_in_use: WeakValueDictionary[tuple[bytes, Variables], Any] = per_process(WeakValueDictionary)
 
 
 def submit(
@@ -44,7 +52,7 @@ def submit(
     """
     options = load(call.options) if call.options else {}
     if call.method == KILL:
-        ray.kill(real_handle(call.callee), **options)
+        ask_head((KILL, call.name), partial(ray.kill, real_handle(call.callee), **options))
         return []
     if call.method:
         target = getattr(real_handle(call.callee), call.method)

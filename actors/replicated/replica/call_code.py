@@ -11,13 +11,14 @@ Threads and locks: the caller holds the replica's lock, because all threads shar
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator
 from contextlib import contextmanager
-from functools import lru_cache
+from functools import lru_cache, partial
 
 import ray
 from msgspec.structs import replace
 
+from rayrdma.actors.ray_support.head_requests import ask_head
 from rayrdma.actors.replicated.code.bundle import NO_CODE, ClassCode, read_code
 from rayrdma.actors.replicated.code.data_files import accepting
 from rayrdma.actors.replicated.code.importer import MAX_CACHED_CLASSES, BundleImporter, Modules
@@ -60,7 +61,7 @@ class CallCode:
             # After an upgrade was undone, no job could otherwise suit both this call and the actor.
             code = replace(code, data_files=tuple(accepting(present.data_files, code.data_files)))
         namespace = self.namespace(sender)
-        key = code.packed, code.removed, code.data_files, namespace
+        key = _setup_key(code, namespace)
         if key not in self._exported:
             self._exported[key] = _export(code, namespace)
         return self._exported[key]
@@ -103,9 +104,14 @@ class CallCode:
         return self._supervisor.spec.code if machine.version in (b"", NO_STATE) else self._read_code(machine.version)
 
 
+def _setup_key(code: ClassCode, namespace: str | None) -> Hashable:
+    return code.packed, code.removed, code.data_files, namespace
+
+
 def _export(code: ClassCode, namespace: str | None) -> Variables:
     of_job = ray.get_runtime_context().namespace
     # The tasks of a script can share the job's workers.
     if not (code.modules or code.removed) and namespace in (None, of_job):
         return ()
-    return tuple(export_worker_setup(code, namespace or of_job).items())
+    export = partial(export_worker_setup, code, namespace or of_job)
+    return tuple(ask_head(_setup_key(code, namespace), export).items())

@@ -1,4 +1,4 @@
-"""Starts a leader's calls to Ray and its steps, in order, once their commands are stored (rules O1, O3, O4 and S4).
+"""Starts a leader's calls to Ray and its steps, in order, once their commands are stored (rules O1, O3, O4, O8, S4).
 
 Threads and locks: everything here runs under the replica's lock, except the wait for the storage in the background job.
 """
@@ -24,6 +24,7 @@ from rayrdma.actors.replicated.replica.call_code import CallCode
 from rayrdma.actors.replicated.replica.call_settler import CallKey, CallSettler
 from rayrdma.actors.replicated.replica.directory_protocol import Directory
 from rayrdma.actors.replicated.replica.election import HANDOVER_S
+from rayrdma.actors.replicated.replica.head_waits import HeadWaits
 from rayrdma.actors.replicated.replica.holder_watch import HolderWatch
 from rayrdma.actors.replicated.replica.local_calls import LocalCalls
 from rayrdma.actors.replicated.replica.step_thread import StepThread
@@ -78,6 +79,7 @@ class CallLauncher:
         self._step_workers = StepWorkers(supervisor, self.settler, code, self._abandoned)
         self._puts = SharedPuts()
         self._queue: deque[Due] = deque()
+        self._head_waits: HeadWaits[Due] = HeadWaits(supervisor.spec.origin, self._on_head_answers)
         self._withheld: dict[Due, None] = {}  # the calls of actors that have diverged, in order and with slot 0
         self._term: object = None
         self._orphans: dict[CallKey, float] = {}  # when to give up each call that an earlier leader may have started
@@ -108,6 +110,7 @@ class CallLauncher:
         incarnation = self._supervisor.incarnation
         applied = incarnation.replica.state.applied
         self._take_news(applied + 1)
+        self._requeue_head_waits()
         if self._queue and not self._store_for_method(applied):
             raise EnvironmentProblem("the method cannot wait for its calls while the storage fails; see status()")
         overtaken: dict[CallKey, bytes] = {}
@@ -121,7 +124,7 @@ class CallLauncher:
                 continue
             if (route := self._route_with_orphans(due)) is not None:
                 overtaken |= self._give_up_all(self._orphans_by_route.pop(route))
-            self._act_on(due)
+            self._act_on(due, may_block=True)
         self._step_workers.flush()
         self._queue.extend(postponed)
         return {name: error for (_, name), error in overtaken.items()}
@@ -171,6 +174,7 @@ class CallLauncher:
             # Another replica may have led meanwhile, and have reported what is still queued as lost.
             self._term = incarnation.replica.leader
             self._queue.clear()
+            self._head_waits.take()
             self._withheld.clear()
             self._orphans.clear()
             self._orphans_by_route.clear()
@@ -205,8 +209,18 @@ class CallLauncher:
                 del self._withheld[due]
                 self._queue.appendleft(due._replace(slot=slot))
 
+    def _requeue_head_waits(self) -> None:
+        self._queue.extendleft(reversed(self._head_waits.take()))
+
+    def _on_head_answers(self) -> None:
+        with self._supervisor.lock:
+            self._requeue_head_waits()
+        self._job.run_in(0)
+
     def _start_due(self) -> None:
         self._act_on_due()
+        if not self._queue:
+            self._head_waits.forget_answers()
         self._step_workers.flush()
 
     def _act_on_due(self) -> None:
@@ -262,7 +276,7 @@ class CallLauncher:
             raise journaler.broken
         return is_stored
 
-    def _act_on(self, due: Due) -> None:
+    def _act_on(self, due: Due, may_block: bool = False) -> None:
         key = due.sender, due.name
         call = self.settler.find(key)
         if call is None:
@@ -277,14 +291,23 @@ class CallLauncher:
             self.settler.add(key, failure(TaskCancelledError()) if is_withdrawn else call.answer)
         elif due.is_cancelled and (due.is_held or call.receiver.plain):
             self.settler.add(key, failure(TaskCancelledError()))
-        elif due.is_held or not call.receiver.plain:
+        elif due.is_held or not call.receiver.plain or key in self._head_waits:
             return
         elif due.is_own_release or call.is_retried:
-            self._start(key, call)
+            if may_block:
+                self._start(key, call)
+            else:
+                self._start_or_wait_for_head(due, call)
         else:
             self._orphans.setdefault(key, monotonic() + HANDOVER_S)
             if call.method:  # tasks have no order
                 self._orphans_by_route.setdefault((due.sender, call.receiver), set()).add(key)
+
+    def _start_or_wait_for_head(self, due: Due, call: OutsideCall) -> None:
+        key = due.sender, due.name
+        route = [(due.sender, call.receiver)] if call.method else []  # tasks have no order
+        inputs = [(due.sender, name) for name in call.inputs]
+        self._head_waits.attempt(due, partial(self._start, key, call), [key, *route], after=[*inputs, *route])
 
     def _start(self, key: CallKey, call: OutsideCall) -> None:
         try:

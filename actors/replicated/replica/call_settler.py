@@ -12,12 +12,14 @@ from __future__ import annotations
 import time
 from collections import deque
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from functools import partial
 from typing import TypeAlias
 
 import ray
 from ray.exceptions import TaskCancelledError
 
+from rayrdma.actors.ray_support.head_requests import HeadAnswers, NeedsHead
 from rayrdma.actors.replicated.caller.sessions.blocking import result
 from rayrdma.actors.replicated.caller.sessions.session_pool import SessionPool
 from rayrdma.actors.replicated.common.fork_hooks import forks
@@ -27,6 +29,7 @@ from rayrdma.actors.replicated.node.errors import ActorStopped
 from rayrdma.actors.replicated.outside.answers import NotReady, failure, fetch_answer
 from rayrdma.actors.replicated.outside.shared_puts import Put
 from rayrdma.actors.replicated.replica.call_code import CallCode
+from rayrdma.actors.replicated.replica.head_waits import HeadQueue
 from rayrdma.actors.replicated.replica.local_calls import LocalCalls
 from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
 from rayrdma.model.errors import EnvironmentProblem, UsageError
@@ -57,6 +60,7 @@ class Flight:
         is_retried: whether a later leader starts the call again.
         inputs: the names of the calls whose references are among its arguments.
         puts: the values of its settled references, which later calls share.
+        head_answers: what Ray's head has said about the actors whose handles are in its result.
     """
 
     refs: list[ray.ObjectRef]
@@ -65,6 +69,7 @@ class Flight:
     is_task: bool = False
     inputs: tuple[str, ...] = ()
     puts: Sequence[Put] = ()
+    head_answers: HeadAnswers = field(default_factory=HeadAnswers)
 
 
 class CallSettler:
@@ -86,6 +91,7 @@ class CallSettler:
         self._room_delay_s = self._room_retry_at = 0.0
         self._sessions: SessionPool | None = None
         self._arrived: deque[CallKey] = deque()
+        self._head = HeadQueue(supervisor.spec.origin, "looking up the actors in results")
         self._job = Job(supervisor.spec.origin, "logging the results of calls", self._run, SETTLE_RETRY_S)
 
     def find(self, key: CallKey) -> OutsideCall | None:
@@ -208,8 +214,8 @@ class CallSettler:
                 self.add(key, failure(TaskCancelledError()))
 
     def _fetch(self, key: CallKey, flight: Flight) -> None:
-        """Get a flight's answer, and decide whether it has to wait. Raise NotReady as `fetch_answer` does."""
-        with self._supervisor.lock, self._code.importing(key[0]):
+        """Get a flight's answer, and decide whether it has to wait. Raise NotReady or NeedsHead if it is incomplete."""
+        with self._supervisor.lock, self._code.importing(key[0]), flight.head_answers.deferring():
             flight.answer = flight.answer or fetch_answer(flight.refs, timeout=0)
             call = self.find(key)
             if call is not None and (reason := self.reason_to_wait(key, call, error_in(flight.answer))):
@@ -235,6 +241,11 @@ class CallSettler:
             except NotReady as missing:
                 del keys[key]
                 self._wait_for(missing.ref, key)
+                continue
+            except NeedsHead as need:
+                del keys[key]
+                self._head.add(need.ask)
+                self._head.add(partial(self._on_arrival, key))
                 continue
             if self.flights.get(key) is not flight:  # it was abandoned meanwhile, so this may be its cancellation
                 continue

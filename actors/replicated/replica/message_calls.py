@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, Protocol
 
 import cloudpickle
@@ -30,6 +30,7 @@ from ray.exceptions import (
     WorkerCrashedError,
 )
 
+from rayrdma.actors.ray_support.head_requests import call_with_lock
 from rayrdma.actors.ray_support.ray_private import actor_entry
 from rayrdma.actors.replicated.outside.answers import NotReady, pack_results
 from rayrdma.actors.replicated.outside.handles import durable_handle, read_record, real_handle
@@ -98,23 +99,29 @@ def deliver(
     """
     if message.cancelled:
         return failure_receipt(message, TaskCancelledError())
-    with supervisor.lock, launcher.code.importing(*key):
-        callee, is_retried = _callee_of(message.callee, message.method)
+
+    def load_callee() -> tuple[bytes, bool]:
+        with launcher.code.importing(*key):
+            return _callee_of(message.callee, message.method)
+
+    def fetch_receipt() -> Receipt:
+        with launcher.code.importing(key[0]):
+            if message.then:
+                return Receipt(message.number, pack_results(refs, timeout=0))
+            ray.get(refs)
+            return Receipt(message.number)
+
+    callee, is_retried = call_with_lock(supervisor.lock, load_callee)
     call = OutsideCall(receiver, message.method, key[1], message.arguments, callee=callee, is_retried=is_retried)
     try:
         restarts = _count_restarts(call)
-        with supervisor.lock:
-            refs = launcher.submit(key, call, number=message.number)
+        refs = call_with_lock(supervisor.lock, partial(launcher.submit, key, call, number=message.number))
     except (TypeError, AttributeError, ImportError, ActorDiedError, TaskUnschedulableError) as error:
         return failure_receipt(message, error)  # no retry would fare better
     awaited = refs
     while all(_wait(ref, is_cancelled) for ref in awaited):
         try:
-            with supervisor.lock, launcher.code.importing(key[0]):
-                if message.then:
-                    return Receipt(message.number, pack_results(refs, timeout=0))
-                ray.get(refs)
-                return Receipt(message.number)
+            return call_with_lock(supervisor.lock, fetch_receipt)
         except NotReady as missing:  # a reference in the result
             awaited = [missing.ref]
         except (RayError, UsageError) as error:

@@ -12,6 +12,7 @@ from functools import partial
 from itertools import chain
 from typing import TypeAlias
 
+from rayrdma.actors.ray_support.head_requests import call_with_lock
 from rayrdma.actors.replicated.replica.message_calls import MessageLauncher, deliver
 from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
@@ -101,8 +102,12 @@ class OutboxView:
 
     def check_loads(self, sender: str, answer: bytes) -> None:
         """Raise the error with which a sender would fail to load a message's result."""
-        with self._supervisor.lock, self._launcher.code.importing(sender):
-            load(answer)
+
+        def load_answer() -> None:
+            with self._launcher.code.importing(sender):
+                load(answer)
+
+        call_with_lock(self._supervisor.lock, load_answer)
 
     def deliver_to_ray(self, sender: str, receiver: Receiver, message: Message) -> Receipt:
         """Pass a due message to the launcher, and return or raise what `message_calls.deliver` does."""

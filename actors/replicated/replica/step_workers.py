@@ -7,8 +7,9 @@ culprit is alone. Only a worker that a step has lost alone counts against it.
 Nothing can stop the thread of a cancelled step, except the end of its process. A worker with too many of them is
 *retired*: it gets no more steps, and is ended once those that are still wanted have finished.
 
-Threads and locks: everything runs under the replica's lock, except the receipt of answers. The callbacks on Ray's
-threads only store their results and wake a job.
+Threads and locks: everything runs under the replica's lock, except the receipt of answers, and the creation and the
+end of a worker, which need Ray's head (rule O8). The callbacks on Ray's threads only store their results, and wake
+a job.
 """
 
 from __future__ import annotations
@@ -25,14 +26,15 @@ from typing import Any, NamedTuple
 import ray
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
+from rayrdma.actors.ray_support.head_requests import HeadAnswers, NeedsHead
 from rayrdma.actors.ray_support.nodes import this_node_id
-from rayrdma.actors.replicated.common.fork_hooks import forks
 from rayrdma.actors.replicated.common.scheduler import NEVER, Job
 from rayrdma.actors.replicated.outside.answers import failure
 from rayrdma.actors.replicated.outside.options import Variables, environment_option
 from rayrdma.actors.replicated.replica.abandoned_steps import AbandonedSteps
 from rayrdma.actors.replicated.replica.call_code import CallCode
 from rayrdma.actors.replicated.replica.call_settler import CallKey, CallSettler, Flight
+from rayrdma.actors.replicated.replica.head_waits import HeadQueue
 from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
 from rayrdma.actors.replicated.steps.worker import MAX_RUNNING_STEPS, StepCall, StepWorkerActor
 from rayrdma.model.errors import EnvironmentProblem
@@ -87,13 +89,14 @@ class Worker:
     """A step worker.
 
     Attributes:
+        actor: its handle; None until Ray has created it.
         runs: the steps that it was sent, and has not answered. A cancelled step answers when it has ended.
         error: why it is lost; None while it is not.
         deadline: the monotonic time by which it must have taken a cancellation.
     """
 
     kind: WorkerKind
-    actor: Any
+    actor: Any = None
     runs: dict[StepRun, None] = field(default_factory=dict)
     has_started: bool = False
     is_retired: bool = False
@@ -135,6 +138,7 @@ class StepWorkers:
         self._numbers = count()
         self._suspect_numbers = count(1)
         self._unfinished: deque[SentGroup] = deque()  # the groups whose next answers have yet to be requested
+        self._head = HeadQueue(supervisor.spec.origin, "starting and ending step workers")
         self._collector = Job(supervisor.spec.origin, "collecting the results of steps", self._collect)
         self._job = Job(supervisor.spec.origin, "running steps", self._run, CHECK_INTERVAL_S)
 
@@ -157,8 +161,8 @@ class StepWorkers:
     def close(self) -> None:
         """End all workers, because the replica has stopped. This needs no lock."""
         self._job.cancel()
-        for worker in [*self._workers] if forks.has_ray() else ():
-            ray.kill(worker.actor)
+        for worker in [*self._workers]:
+            self._head.add(partial(_kill, worker))
 
     def _kind_of(self, call: str) -> WorkerKind:
         return WorkerKind(self._code.code_of("", call).kind, self._code.variables("", call))
@@ -288,7 +292,14 @@ class StepWorkers:
             return False
         if worker.kind in self._queues:
             return True
-        return self._supervisor.is_leader and worker.kind == self._kind_of("")  # it keeps the steps' connections
+        return self._supervisor.is_leader and self._has_present_code(worker)  # it keeps the steps' connections
+
+    def _has_present_code(self, worker: Worker) -> bool:
+        try:
+            with HeadAnswers().deferring():
+                return worker.kind == self._kind_of("")
+        except NeedsHead:  # that code has not been exported yet
+            return False
 
     def _remove(self, worker: Worker) -> None:
         self._workers.remove(worker)
@@ -298,7 +309,7 @@ class StepWorkers:
         elif cause:
             logger.warning("a step worker was lost with %d running steps: %s", len(worker.runs), cause)
         self._repeat_steps(worker)
-        ray.kill(worker.actor)
+        self._head.add(partial(_kill, worker))
 
     def _repeat_steps(self, worker: Worker) -> None:
         """Queue the steps of a removed worker again, except one that has lost too many workers alone."""
@@ -325,13 +336,26 @@ class StepWorkers:
         suspect_workers = sum(each.suspects > 0 for each in same_version)
         if kind in kinds or (kind.suspects and suspect_workers >= MAX_SUSPECT_WORKERS):
             return
+        worker = Worker(kind)
+        self._workers.append(worker)
+        self._head.add(partial(self._create, worker))
+
+    def _create(self, worker: Worker) -> None:
+        kind = worker.kind
         # The affinity is soft, because a draining node starts no actor. Ray ignores it without a resource.
         strategy = NodeAffinitySchedulingStrategy(this_node_id(), soft=True)
         options = {"scheduling_strategy": strategy, "memory": 1, **environment_option({}, kind.variables)}
-        worker = Worker(kind, StepWorkerActor.options(**options).remote(kind.pickled_class))
-        self._workers.append(worker)
-        # It gets steps only after this response, so that a failed start counts against none of them.
-        self._send_cancellations(worker, [])
+        try:
+            worker.actor = StepWorkerActor.options(**options).remote(kind.pickled_class)
+        except Exception as error:
+            worker.error = error
+        else:  # it gets steps only after this response, so that a failed start counts against none of them
+            self._send_cancellations(worker, [])
+
+
+def _kill(worker: Worker) -> None:
+    if worker.actor is not None:
+        ray.kill(worker.actor)
 
 
 def _step_call(call: OutsideCall) -> StepCall:

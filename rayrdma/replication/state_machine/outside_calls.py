@@ -13,6 +13,8 @@ Rules:
     O5  Creating or looking up a Ray actor is an effect too.
     O6  A Ray actor is never created again. In another cluster, its handle finds it by its name, or not at all.
     O7  ``rayrdma.send`` keeps its behaviour, and shares the outbox and the launcher.
+    O8  Only a method that blocks on Ray talks to Ray's head under the replica's lock. Otherwise a call that needs the
+        head waits aside, and delays only the calls that take its result or go to the same actor.
 """
 
 from __future__ import annotations

@@ -37,6 +37,10 @@ class SimulatedActorClass:
         return SimulatedActorClass(self._kernel, self._cls, {**self._options, **options})
 
     def remote(self, *args: Any, **kwargs: Any) -> SimulatedActorHandle:
+        return self.create(args, kwargs, waits_for_head=True)
+
+    def create(self, args: tuple[Any, ...], kwargs: Mapping[str, Any], waits_for_head: bool) -> SimulatedActorHandle:
+        """Create an actor. The process of a task needs no response from the head."""
         forbid_call_in_method("Ray")
         options, worker = self._options, current_worker(self._kernel)
         if options.keys() - SIMULATED_OPTIONS:
@@ -44,7 +48,7 @@ class SimulatedActorClass:
         inherited = worker.actor.definition.env_vars if isinstance(worker.actor, Actor) else {}
         env_vars = {**inherited, **options.get("runtime_env", {}).get("env_vars", {})}
         arguments = Arguments(self._kernel, args, kwargs)
-        store = worker.request()
+        store = worker.request() if waits_for_head else worker.store
         if (existing := _find(worker, options.get("name", ""), options.get("namespace"))) is None:
             actor = Actor(store, ActorDefinition(self._cls, options, arguments, worker.job, env_vars))
             if options.get("lifetime") != "detached":

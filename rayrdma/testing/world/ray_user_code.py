@@ -9,10 +9,12 @@ from typing import Any
 
 from ray.exceptions import TaskCancelledError, WorkerCrashedError
 
+from rayrdma.actors.ray_support.head_requests import ask_head
 from rayrdma.actors.ray_support.ray_private import ActorFacts, MethodFacts, accepts_number
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.state_machine.methods import RAY_METHODS
 from rayrdma.testing.world.kernel import Kernel
+from rayrdma.testing.world.ray_control_store import current_worker
 from rayrdma.testing.world.ray_handles import SIMULATED_OPTIONS, SimulatedActorClass, SimulatedActorHandle
 from rayrdma.testing.world.ray_objects import SimulatedObjectRef
 
@@ -32,7 +34,8 @@ def submit_task(kernel: Kernel, function: Any, args: Any = None, kwargs: Any = N
         raise UsageError("a generator task cannot be used in a simulated cluster; run the test on a real cluster")
     retries = options.get("max_retries", DEFAULT_MAX_RETRIES)
     worker_options = {"max_restarts": retries, "runtime_env": options.get("runtime_env") or {}}
-    worker = SimulatedActorClass(kernel, TaskWorker, worker_options).remote()
+    _export(kernel, function)
+    worker = SimulatedActorClass(kernel, TaskWorker, worker_options).create((), {}, waits_for_head=False)
     run = worker.run.options(max_task_retries=retries, retry_exceptions=options.get("retry_exceptions"))
     attempt = run.remote(function._function, *args or (), **kwargs or {})
     result = SimulatedObjectRef(kernel, function._function.__name__)
@@ -50,6 +53,15 @@ def submit_task(kernel: Kernel, function: Any, args: Any = None, kwargs: Any = N
     return result if count == 1 else result.split(count) or None
 
 
+def _export(kernel: Kernel, function: Any) -> None:
+    """Make the request with which a process stores a function in the head, at its first use."""
+    worker = current_worker(kernel)
+    exported = kernel.process.state.setdefault((_export, worker), set())
+    if function not in exported:
+        ask_head(function, worker.request)
+        exported.add(function)
+
+
 def create_actor(kernel: Kernel, cls: Any, args: Any = None, kwargs: Any = None, **options: Any) -> Any:
     """Simulate ``ActorClass._remote``."""
     known = SIMULATED_OPTIONS - {"scheduling_strategy"}
@@ -62,6 +74,7 @@ def create_actor(kernel: Kernel, cls: Any, args: Any = None, kwargs: Any = None,
 
 def actor_facts(handle: SimulatedActorHandle) -> ActorFacts:
     """Simulate `ray_private.actor_facts`."""
+    current_worker(handle._actor.store.kernel).request()
     definition = handle._actor.definition
     retries = definition.options.get("max_task_retries", 0)
     methods = {

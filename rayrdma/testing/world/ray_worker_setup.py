@@ -16,7 +16,7 @@ SETUP_VARIABLE = "RAYRDMA_SIMULATED_SETUP"
 
 def export_worker_setup(kernel: Kernel, code: ClassCode, namespace: str) -> dict[str, str]:
     """Simulate the function of this name."""
-    values = current_worker(kernel).store.values
+    values = current_worker(kernel).request().values
     key = f"{code.version}-{crc32(code.packed)} {namespace}"
     values[SETUP_VARIABLE.encode(), key.encode()] = ENCODE(code)
     return {SETUP_VARIABLE: key}

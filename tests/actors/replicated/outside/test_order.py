@@ -6,6 +6,7 @@ import pytest
 import ray
 from ray.exceptions import ActorUnavailableError
 
+from rayrdma.actors.replicated.outside.handles import real_handle
 from rayrdma.actors.replicated.replica import call_launcher
 from rayrdma.actors.replicated.replica.election import HANDOVER_S
 from rayrdma.testing import SimulatedCluster
@@ -45,6 +46,7 @@ def run(method, pool=None):
         submit = call_launcher.submit
 
         def pause_and_submit(*args):
+            real_handle(args[0].callee)  # the first attempt ends here, to ask the head
             cluster._world.linker.patch(call_launcher, "submit", submit)
             kernel.pause(process)
             time.sleep(0.001)
