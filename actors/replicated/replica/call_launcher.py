@@ -142,6 +142,9 @@ class CallLauncher:
             self._store_for_method(incarnation.replica.state.applied)
         return self._step_thread.run(step, arguments, execution.new_blob)
 
+    def cancelled_steps(self) -> dict[str, str]:
+        return self._step_workers.cancelled_steps()
+
     def run_finalizers(self, instance: Any, timeout_s: float) -> str:
         return self._step_thread.run_finalizers(instance, timeout_s)
 

@@ -4,8 +4,8 @@ The steps of one version of the code share a worker, so one that kills it takes 
 a second worker is a *suspect*. The suspects of each lost worker are halved, and each half gets a new worker, until the
 culprit is alone. Only a worker that a step has lost alone counts against it.
 
-Nothing can stop the thread of a cancelled step, except the end of its process. A worker with too many of them is
-*retired*: it gets no more steps, and is ended once those that are still wanted have finished.
+Nothing can stop the thread of a cancelled step, except the end of its process. A worker in which such threads
+hang is *retired*: it gets no more steps, and is ended once those that are still wanted have finished.
 
 Threads and locks: everything runs under the replica's lock, except the receipt of answers, and the creation and the
 end of a worker, which need Ray's head (rule O8). The callbacks on Ray's threads only store their results, and wake
@@ -47,6 +47,8 @@ MAX_SUSPECT_WORKERS = 4
 """How many workers with suspects run at once for one version."""
 MAX_ABANDONED_STEPS = 1024
 """A worker is retired once this many cancelled steps keep running in it."""
+ABANDONED_TIMEOUT_S = 300.0
+"""It is also retired once one of them has kept running for this long."""
 CANCEL_TIMEOUT_S = 30.0
 """A worker that does not take a cancellation within this time is replaced, because a step blocks its event loop."""
 CHECK_INTERVAL_S = 1.0
@@ -164,6 +166,11 @@ class StepWorkers:
         for worker in [*self._workers]:
             self._head.add(partial(_kill, worker))
 
+    def cancelled_steps(self) -> dict[str, str]:
+        """Return the target of each step that has been cancelled and still runs, by the name of its call."""
+        runs = (run for worker in self._workers for run in [*worker.runs])
+        return {run.call.name: run.call.receiver.name for run in runs if run.is_cancelled}
+
     def _kind_of(self, call: str) -> WorkerKind:
         return WorkerKind(self._code.code_of("", call).kind, self._code.variables("", call))
 
@@ -269,12 +276,8 @@ class StepWorkers:
         unwanted = [run for run in worker.uncancelled_runs() if not self._is_wanted(run)]
         for run in unwanted:
             run.cancelled_at = now
-        # A step that has only just been cancelled may be about to end.
-        abandoned = sum(run.cancelled_at + CHECK_INTERVAL_S <= now for run in [*worker.runs])
-        if abandoned >= MAX_ABANDONED_STEPS and not worker.is_retired:
-            logger.warning(
-                "%d cancelled steps still run, so their worker is replaced; give their I/O a timeout", abandoned
-            )
+        if not worker.is_retired and _has_hanging_steps(worker, now):
+            logger.warning("cancelled steps keep running, so their worker is replaced; give their I/O a timeout")
             worker.is_retired = True
         if worker.deadline < now:
             logger.warning("an async step blocks its worker, which is replaced; make it a def step, and use .remote()")
@@ -356,6 +359,13 @@ class StepWorkers:
 def _kill(worker: Worker) -> None:
     if worker.actor is not None:
         ray.kill(worker.actor)
+
+
+def _has_hanging_steps(worker: Worker, now: float) -> bool:
+    """Return whether a worker's cancelled steps are too many, or one has continued for too long."""
+    ages = [now - run.cancelled_at for run in [*worker.runs] if run.is_cancelled]
+    lingering = sum(age >= CHECK_INTERVAL_S for age in ages)  # one that has just been cancelled may be about to end
+    return lingering >= MAX_ABANDONED_STEPS or max(ages, default=0) >= ABANDONED_TIMEOUT_S
 
 
 def _step_call(call: OutsideCall) -> StepCall:

@@ -10,7 +10,7 @@ from rayrdma.replication.consensus.interface import CALL_ID, KEEP_SECONDS
 from rayrdma.replication.coroutines import call_table
 from rayrdma.replication.coroutines.call_table import NOBODY, CallRecord
 from rayrdma.replication.coroutines.event_loop.tasks import Task
-from rayrdma.replication.coroutines.named_calls import TASK_PREFIX, NamedCall, fingerprint, number_in
+from rayrdma.replication.coroutines.named_calls import STEP_ID_PREFIX, TASK_PREFIX, NamedCall, fingerprint, number_in
 from rayrdma.replication.coroutines.protocol import (
     ON_REQUEST,
     THROUGH_RAY,
@@ -23,6 +23,7 @@ from rayrdma.replication.serde.calls import pack_exception
 from rayrdma.replication.serde.values import dump
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.methods import async_method
+from rayrdma.replication.state_machine.outbox_records import Withdrawal
 
 
 def call_with_id(
@@ -71,6 +72,8 @@ def task_with_id(scheduler: Scheduler, call_id: str) -> Task | None:
 
 def cancel_by_id(machine: ActorMachine, scheduler: Scheduler, call_id: str) -> str:
     """Cancel a call or task with all that it awaits. Return its new state, or an empty string if it had ended."""
+    if call_id.startswith(STEP_ID_PREFIX):
+        return _cancel_step(machine, call_id.removeprefix(STEP_ID_PREFIX))
     ticket = scheduler.table.named.ticket_of(call_id)
     if ticket in scheduler.table.deferred:
         scheduler.drop_deferred([ticket], ON_REQUEST)
@@ -88,3 +91,10 @@ def forget_by_id(machine: ActorMachine, scheduler: Scheduler, request: ForgetCal
     if request.min_age_ns is None:
         return named.forget(request.ids)
     return named.forget(named.ended_by(machine.moment.time_ns - request.min_age_ns))
+
+
+def _cancel_step(machine: ActorMachine, name: str) -> str:
+    if name not in machine.outbox.calls.pending:
+        return ""
+    machine.outgoing.append(Withdrawal(name, False))
+    return "cancelled"

@@ -31,6 +31,7 @@ from rayrdma.replication.serde.digest import decompose_part, digest
 from rayrdma.replication.serde.references import Reference
 
 CALL_PREFIX, TASK_PREFIX = "@call-", "@task-"
+STEP_ID_PREFIX = "@step-"
 """Start the ids that rayrdma assigns. A chosen id cannot start with their first character."""
 MAX_ID_CHARS = 256
 DEFAULT_KEEP_S = 86_400.0

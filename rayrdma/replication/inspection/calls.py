@@ -18,7 +18,7 @@ from rayrdma.replication.coroutines.by_id import task_with_id
 from rayrdma.replication.coroutines.call_table import CallOrigin, FailedCall
 from rayrdma.replication.coroutines.event_loop.tasks import Task
 from rayrdma.replication.coroutines.frames.liveness import is_read_later
-from rayrdma.replication.coroutines.named_calls import NamedCall
+from rayrdma.replication.coroutines.named_calls import STEP_ID_PREFIX, NamedCall
 from rayrdma.replication.coroutines.protocol import CallCancelled
 from rayrdma.replication.coroutines.scheduler import Scheduler, given_name
 from rayrdma.replication.coroutines.waiting import (
@@ -30,6 +30,7 @@ from rayrdma.replication.coroutines.waiting import (
 )
 from rayrdma.replication.inspection.records import CANCELLED, CANCELLING, FAILED, FINISHED, WAITING, CallFrame, CallInfo
 from rayrdma.replication.inspection.state import MAX_ENTRIES, MAX_ENTRY_CHARS, MAX_VALUE_CHARS, respond
+from rayrdma.replication.inspection.steps import describe_steps, unawaited_steps
 from rayrdma.replication.inspection.values import describe
 from rayrdma.replication.serde.calls import error_in, raised_in, traceback_in
 from rayrdma.replication.serde.tracebacks import module_of, shortened, source_line
@@ -83,12 +84,13 @@ def _ids(scheduler: Scheduler, retained: int) -> list[str]:
     deferred = (table.named.id_of(ticket) for ticket, (result, _) in table.deferred.items() if result)
     results = (call_id for call_id, call in reversed(table.named.calls.items()) if call.result)
     failed = (each.id for each in table.failed_calls)
-    return [*map(scheduler.id_of, scheduler.loop.tasks.values()), *deferred, *failed, *islice(results, retained)]
+    tasks = map(scheduler.id_of, scheduler.loop.tasks.values())
+    return [*tasks, *deferred, *unawaited_steps(scheduler), *failed, *islice(results, retained)]
 
 
 def _page(scheduler: Scheduler, *ids: str) -> tuple[list[CallInfo], list[str]]:
     """Return the calls with some ids, and the ids of the tasks that are only parts of those, as in a ``gather``."""
-    calls = []
+    calls = describe_steps(ids)
     parts: set[str] = set()
     for call_id in ids:
         if call_id in parts:
@@ -104,6 +106,8 @@ def _page(scheduler: Scheduler, *ids: str) -> tuple[list[CallInfo], list[str]]:
 
 def _details(scheduler: Scheduler, call_id: str, has_variables: bool) -> CallInfo | None:
     """Return all that is known of one call."""
+    if call_id.startswith(STEP_ID_PREFIX):
+        return next(iter(describe_steps([call_id])), None)
     if (task := task_with_id(scheduler, call_id)) is not None:
         wait = _Wait(scheduler, task)
         return replace(wait.summary(), stack=[_frame(each, has_variables) for each in wait.stack[-MAX_ENTRIES:]])

@@ -26,10 +26,10 @@ class CallFrame(msgspec.Struct, frozen=True):
 
 
 class CallInfo(msgspec.Struct, frozen=True):
-    """A call of an async method, or a background task.
+    """A call of an async method, a background task, or a step that none of those awaits.
 
     Attributes:
-        id: the call's ``call_id``, or else one that starts with ``@call-`` or ``@task-``.
+        id: the call's ``call_id``, or else one that starts with ``@call-``, ``@task-`` or ``@step-``.
         state: "waiting", "cancelling", "finished", "failed" or "cancelled".
         function: the name of its method or function.
         name: the name that ``asyncio.create_task`` has given a task; otherwise empty.

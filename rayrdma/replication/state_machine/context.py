@@ -148,6 +148,11 @@ def next_message_name(context: MethodContext) -> str:
     return f"{context.moment.time_ns:016x}-{context.moment.seed:020x}-{len(context.outgoing):05x}"
 
 
+def time_of_message_ns(name: str) -> int:
+    """Return the log time in a result of `next_message_name`."""
+    return int(name.partition("-")[0], 16)
+
+
 def check_outbox_capacity(context: MethodContext, settled: int = 0) -> None:
     """Raise UsageError unless the outbox can take another message. ``settled`` entries of ``outgoing`` are gone."""
     if context.pending_at_start + len(context.outgoing) - settled >= MAX_PENDING_MESSAGES:

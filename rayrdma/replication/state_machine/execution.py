@@ -66,6 +66,9 @@ class Launcher(Protocol):
     def run_step(self, step: Any, arguments: bytes) -> bytes:
         """Run a blocking step with packed arguments, and return its answer (S2)."""
 
+    def cancelled_steps(self) -> dict[str, str]:
+        """Return the target of each step that has been cancelled and still runs, by the name of its call (S5)."""
+
     def run_finalizers(self, instance: Any, timeout_s: float) -> str:
         """Run the finalizers of an actor that ends. Return one line about those that fail, or an empty string."""
 

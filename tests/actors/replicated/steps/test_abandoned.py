@@ -6,6 +6,7 @@ from contextlib import suppress
 import pytest
 import ray
 
+import rayrdma
 from rayrdma.actors.replicated.replica import step_workers
 from rayrdma.actors.replicated.replica.abandoned_steps import AbandonedSteps
 from rayrdma.actors.replicated.steps import worker
@@ -174,3 +175,25 @@ def test_threads_that_hang_block_no_step_and_end_with_their_worker(cluster, runs
     assert ray.get(innocent) == 1
     cluster.advance(5)
     assert (len(workers(cluster)), runs) == (1, ["innocent", 0, 1, 2, 3, "mail"])
+
+
+@pytest.mark.slow
+def test_one_thread_that_hangs_is_listed_until_it_ends_with_its_worker(cluster, runs):
+    actor = create(Async)
+    actor.wait(lambda self: times_out(note.remote("order", 1e6)))
+    cluster.advance(step_workers.ABANDONED_TIMEOUT_S - 10)
+    assert [(each.function, each.state) for each in rayrdma.list_calls(actor)] == [("step note", "cancelling")]
+    cluster.advance(15)
+    assert (rayrdma.list_calls(actor), workers(cluster)) == ([], [])
+
+
+def test_a_step_that_nobody_awaits_is_listed_and_can_be_cancelled(cluster, runs):
+    actor = create(Async)
+    actor.keep(lambda self: note_later.remote("mail", 3600))
+    actor.wait.remote(lambda self: note_later("awaited", 3600))
+    cluster.advance(1)
+    step, call = rayrdma.list_calls(actor)
+    assert (step.function, step.state, call.function) == ("step note_later", "waiting", "wait")
+    assert rayrdma.cancel_call(actor, step.id).state in ("cancelling", "cancelled")
+    cluster.advance(1)
+    assert (rayrdma.list_calls(actor), runs[-1]) == ([call], "mail cancelled")
