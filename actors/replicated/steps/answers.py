@@ -57,7 +57,10 @@ def _pack_with_traceback(name: str, error: BaseException) -> bytes:
     frames = error.__traceback__
     while frames is not None and str(frames.tb_frame.f_globals.get("__name__")).startswith(_RUNNERS):
         frames = frames.tb_next
-    note = f"{STEP_HEADING}{name}:\n{''.join(traceback.format_exception(type(error), error, frames))}".rstrip()
+    summary = traceback.TracebackException(type(error), error, frames)
+    # The note is printed below the error's own message, so it must not end with that again.
+    lines = "".join(summary.format()).removesuffix("".join(summary.format_exception_only()))
+    note = f"{STEP_HEADING}{name}:\n{lines}".rstrip()
     if not isinstance(error, Exception):  # in the method, it would be taken for a signal or a cancellation
         error = RuntimeError(f"the step {name} raised {error!r}")
     text = error_text(error)

@@ -171,6 +171,14 @@ def test_a_decorator_outside_a_step_retries_it_durably(cluster, runs):
     assert (ray.get(call), len(runs)) == ("lucky", 3)
 
 
+@each_form
+def test_the_message_of_a_failed_step_is_printed_once(cluster, form):
+    with pytest.raises(ValueError, match="invalid literal") as failure:
+        create(Async).wait(form, int, "seven")
+    text = "".join(traceback.format_exception(failure.value))
+    assert (text.count("ValueError: invalid literal"), text.count("return function(*args)")) == (1, 1)
+
+
 def test_a_pool_refuses_steps(cluster, runs):
     actor = rayrdma.replicated(Plain).options(pool="shared").remote()
     for call in lambda self: note(1), lambda self: note.remote(1):
