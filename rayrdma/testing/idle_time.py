@@ -17,6 +17,7 @@ from typing import Any
 from rayrdma.actors.replicated.caller.remote import waiting
 from rayrdma.actors.replicated.caller.remote.sender import Sender
 from rayrdma.actors.replicated.primitives.lease_renewer import RENEWALS_PER_LEASE, LeaseRenewer
+from rayrdma.actors.replicated.replica import step_workers
 from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
 from rayrdma.replication.consensus.log_clock import MAX_DELAY_NS
 from rayrdma.replication.consensus.outages import downtime_ns
@@ -112,6 +113,7 @@ class IdleTimeSkipper:
             yield 0
         for process, replica in leaders:
             yield from self._actor_limits(process, replica)
+            yield from self._step_limits(process, replica)
 
     def _logs_that_may_return(self) -> set[str]:
         return {log for log, killed_at in self._replicas.killed_at.items() if self._kernel.now < killed_at + RESTART_S}
@@ -134,6 +136,15 @@ class IdleTimeSkipper:
                 yield min(deadlines) - now
             elif wait is None or (wait.has_timeout and not wait.is_sleep and fiber.waits_for != USER_LOCK):
                 yield 0
+
+    def _step_limits(self, process: Process, leader: ReplicaSupervisor) -> Iterator[float]:
+        """Yield the times at which a leader replaces its step workers, because cancelled steps do not end."""
+        launcher: Any = leader.incarnation.machine.execution.launcher
+        now = (self._kernel.now_ns - process.node.boot_ns) / 1e9
+        for worker in () if launcher is None else launcher._step_workers._workers:
+            yield worker.deadline - now
+            for run in () if worker.is_retired else worker.runs:
+                yield run.cancelled_at + step_workers.ABANDONED_TIMEOUT_S - now
 
     def _actor_limits(self, process: Process, leader: ReplicaSupervisor) -> Iterator[float]:
         """Yield the limits of a leader's audits, messages, timers, coroutines and ttls."""
