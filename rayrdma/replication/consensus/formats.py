@@ -22,6 +22,8 @@ FORMAT_WITH_STEPS = 6
 """Release 0.4.0. Methods can call steps, and pickles follow the serializers that are registered with Ray."""
 FORMAT_WITH_CANCEL_TREES = 7
 """Release 0.5.0. A cancellation reaches all the work that only the cancelled coroutine waits for."""
+FORMAT_WITH_QUEUE_LIMIT = 7
+"""The same release. The calls that are queued for ``max_concurrency`` have a limit of their own."""
 
 KEY_SUFFIX = b"\1"
 """Ends each new key. Release 0.4.0 ignores the number, and would replay a key of 32 bytes under the rules of 0.3.0."""

@@ -7,7 +7,6 @@ from typing import Any
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import CALL_ID, KEEP_SECONDS
-from rayrdma.replication.coroutines import call_table
 from rayrdma.replication.coroutines.call_table import NOBODY, CallRecord
 from rayrdma.replication.coroutines.event_loop.tasks import Task
 from rayrdma.replication.coroutines.named_calls import STEP_ID_PREFIX, TASK_PREFIX, NamedCall, fingerprint, number_in
@@ -18,7 +17,7 @@ from rayrdma.replication.coroutines.protocol import (
     CallSuspended,
     ForgetCalls,
 )
-from rayrdma.replication.coroutines.scheduler import TOO_MANY_CALLS, Scheduler
+from rayrdma.replication.coroutines.scheduler import Scheduler
 from rayrdma.replication.serde.calls import pack_exception
 from rayrdma.replication.serde.values import dump
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
@@ -56,8 +55,10 @@ def _check_startable(value: Any, scheduler: Scheduler, method: str, args: Any, k
     function = async_method(cls, method)
     if function is None:
         raise UsageError(f"call_id needs an async method; make {cls.__name__}.{method} async def")
-    if len(scheduler.calls) >= call_table.MAX_SUSPENDED_CALLS:
-        raise CallCancelled(f"a call of {method} was not executed, because {TOO_MANY_CALLS}")
+    group = scheduler.group_of(method)
+    is_queued = group is not None and scheduler.loop.semaphores[group].locked()
+    if reason := scheduler.exceeded_limit(method, is_queued, 1):
+        raise CallCancelled(f"a call of {method} was not executed, because {reason}")
     try:
         inspect.signature(function.__get__(value, cls), follow_wrapped=False).bind(*args, **kwargs)
     except TypeError as error:

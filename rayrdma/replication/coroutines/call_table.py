@@ -21,6 +21,12 @@ from rayrdma.replication.state_machine.outbox_records import Receiver
 
 MAX_SUSPENDED_CALLS = 10_000
 """The limit on one actor's suspended calls. Ray's default is 1,000. Checking a snapshot runs each of them again."""
+MAX_QUEUED_CALLS = 20_000
+"""The limit on the calls that wait for one ``max_concurrency``. They do not count towards `MAX_SUSPENDED_CALLS`.
+
+The leader holds callers back from half of it on (see `back_pressure`). The rest is for the calls that are already on
+their way, and for those of other actors, whose replies would have to wait too.
+"""
 RESULT_OVERHEAD_BYTES = 100
 """What a result counts towards `CallTable.result_bytes`, besides its own size."""
 MAX_RESPONSE_BYTES = 1 << 20
@@ -194,10 +200,15 @@ class CallOrigin:
         if (function := async_method(cls, self.record.method)) is None:
             raise AttributeError(f"{cls.__name__} has no async method {self.record.method!r}")
         method = function.__get__(self._value, cls)
-        if (semaphore := self._semaphores.get(getattr(method, "__ray_concurrency_group__", ""))) is None:
+        if (semaphore := self._semaphores.get(concurrency_group(method))) is None:
             return method(*args, **kwargs)  # type: ignore[no-any-return]
         self.is_queued = True
         return _limited(semaphore, self, method, args, kwargs)
+
+
+def concurrency_group(method: Any) -> str:
+    """Return the name of a method's entry in `CallTable.limits`."""
+    return getattr(method, "__ray_concurrency_group__", "")
 
 
 async def _limited(semaphore: asyncio.Semaphore, origin: CallOrigin, method: Any, args: Any, kwargs: Any) -> Any:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import nullcontext
 from decimal import setcontext
 from functools import partial
@@ -13,11 +13,12 @@ from weakref import proxy
 from msgspec.structs import replace
 
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.formats import FORMAT_WITH_CANCEL_TREES
+from rayrdma.replication.consensus.formats import FORMAT_WITH_CANCEL_TREES, FORMAT_WITH_QUEUE_LIMIT
 from rayrdma.replication.consensus.interface import CodeUnavailable, Moment
 from rayrdma.replication.consensus.invariants import InvariantBroken
 from rayrdma.replication.coroutines.call_table import (
     DIRECT,
+    MAX_QUEUED_CALLS,
     MAX_SUSPENDED_CALLS,
     NOBODY,
     REMOTE,
@@ -26,6 +27,7 @@ from rayrdma.replication.coroutines.call_table import (
     CallRecord,
     CallTable,
     FailedCall,
+    concurrency_group,
 )
 from rayrdma.replication.coroutines.cancellation import cancel_tree
 from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
@@ -53,12 +55,16 @@ from rayrdma.replication.serde.values import dump
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.context import enter_context, next_message_name, predates_steps
 from rayrdma.replication.state_machine.interruption import find_interruption
+from rayrdma.replication.state_machine.methods import async_method
 from rayrdma.replication.state_machine.outbox_records import REPLY, Message, Receiver, Timer
 
 READING_NS = 250
 """How far ``loop.time()`` advances the command's clock: enough to change a float."""
 TOO_MANY_CALLS = (
     f"{MAX_SUSPENDED_CALLS:,} calls of the actor are already waiting; keep fewer in flight, for example with ray.wait"
+)
+QUEUE_IS_FULL = (
+    f"{MAX_QUEUED_CALLS:,} calls are already queued for max_concurrency; keep fewer in flight, as with ray.wait"
 )
 MESSAGE_NEEDS_RESULT = "a message with then= cannot wait; let the method send its result with rayrdma.send instead"
 
@@ -110,10 +116,13 @@ class Scheduler:
         ticket = table.take_ticket()
         caller = DIRECT if THROUGH_RAY not in kwargs else REMOTE if kwargs[THROUGH_RAY] else SENDER
         task = self.start_call(CallRecord(ticket, method, arguments, caller), (args, kwargs))
-        if ticket in self.calls and (len(self.calls) > MAX_SUSPENDED_CALLS or (message and message.then)):
-            with loop.running(self):
-                self.abort(task, MESSAGE_NEEDS_RESULT if message and message.then else TOO_MANY_CALLS)
-                loop.run_until_idle()
+        if ticket in self.calls:
+            is_queued = isinstance(task.origin, CallOrigin) and task.origin.is_queued
+            reason = MESSAGE_NEEDS_RESULT if message and message.then else self.exceeded_limit(method, is_queued, 0)
+            if reason:
+                with loop.running(self):
+                    self.abort(task, reason)
+                    loop.run_until_idle()
         if (result := self.take_immediate_result(ticket)) is not None:
             return result
         if message is None or message.call:
@@ -122,6 +131,31 @@ class Scheduler:
             return pack_exception(UsageError(MESSAGE_NEEDS_RESULT)) if message.then else dump(None, "the result")
         _update(task, caller=NOBODY)
         return pack_exception(self._cancellation(task)) if message.then else dump(None, "the result")
+
+    def exceeded_limit(self, method: str, is_queued: bool, added: int) -> str:
+        """Return why a call of a method must not wait, or an empty string if it may.
+
+        Args:
+            is_queued: whether the call waits for ``max_concurrency``.
+            added: 1 if the call has yet to start, and so is not counted anywhere; otherwise 0.
+        """
+        count = len(self.calls) + added
+        if self._machine.moment.format >= FORMAT_WITH_QUEUE_LIMIT:  # a release has had one limit for both kinds
+            if is_queued:
+                return QUEUE_IS_FULL if len(self.queue_of(self.group_of(method))) + added > MAX_QUEUED_CALLS else ""
+            count -= sum(len(self.queue_of(group)) for group in self.loop.semaphores)
+        return TOO_MANY_CALLS if count > MAX_SUSPENDED_CALLS else ""
+
+    def group_of(self, method: str) -> str | None:
+        """Return the concurrency group that limits the calls of a method, or None if none does."""
+        cls: type = type(self._machine.value)
+        function = async_method(cls, method) if self.loop.semaphores else None
+        group = None if function is None else concurrency_group(function.__get__(self._machine.value, cls))
+        return group if group in self.loop.semaphores else None
+
+    def queue_of(self, group: str | None) -> Sequence[object]:
+        """Return the futures of the calls that are queued in a concurrency group, the oldest first."""
+        return () if group is None else self.loop.semaphores[group]._waiters or ()
 
     def start_call(self, record: CallRecord, loaded: Any) -> Task:
         """Run a new call until it ends or waits, and return its task. ``loaded`` has its unpacked arguments."""
@@ -349,7 +383,7 @@ class Scheduler:
     def _cancellation(self, task: Task) -> CallCancelled:
         reason = call_record(task).cancelled_because or "the actor has cancelled it, or a task that it awaited"
         error = CallCancelled(f"{self.name(task)} was cancelled, because {reason}")
-        if reason == TOO_MANY_CALLS:
+        if reason in (TOO_MANY_CALLS, QUEUE_IS_FULL):
             error.is_over_limit = True
         return error
 

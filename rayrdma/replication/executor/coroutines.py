@@ -14,6 +14,7 @@ from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.entries import Command, MemorySet, Outcome
 from rayrdma.replication.consensus.interface import CALL_RESULTS, SETTLE, TICK, Call, Moment, StateTooLarge
 from rayrdma.replication.consensus.sessions import OWN_SESSION, POSITIONS_PER_SLOT
+from rayrdma.replication.coroutines.back_pressure import BackPressure
 from rayrdma.replication.coroutines.blame import StepMarker
 from rayrdma.replication.coroutines.event_loop.tasks import Task
 from rayrdma.replication.coroutines.image import Image
@@ -66,6 +67,7 @@ class CoroutineExecutor(StandAloneExecutor):
         self._ticks = 0
         self._awaits_verdicts = False  # whether this term has yet to end the tasks that have stopped earlier leaders
         self._size_before = self._growth_bytes = 0  # of the latest command that was checked
+        self._back_pressure = BackPressure()
         self._on_new_state()
 
     def _on_new_state(self) -> None:
@@ -200,10 +202,20 @@ class CoroutineExecutor(StandAloneExecutor):
     def _is_held(self, request: Any) -> bool:
         if self._awaits_verdicts and type(request) is Command:  # any command may resume a guilty task
             return request.session != OWN_SESSION
+        if type(request) is Command and self._must_wait_for_queue(request):
+            return True
         if self.planner is None or not self.planner.holds_until_ns or type(request) is not Command:
             return False
         is_call = request.method not in LOOP_COMMANDS and bool(request.arguments)  # a no-op has no arguments
         return is_call and self.current_time_ns() < self.planner.holds_until_ns
+
+    def _must_wait_for_queue(self, command: Command) -> bool:
+        scheduler = self.machine.scheduler
+        if scheduler is None or not scheduler.loop.semaphores:
+            return False
+        if self.cached_result(command) is not None:  # the call has been queued, and its caller has missed the ticket
+            return False
+        return self._back_pressure.must_wait(scheduler, command.method, self.current_time_ns())
 
     def on_wait(self, method: str, arguments: bytes, is_connected: Callable[[], bool]) -> None:
         if method == CALL_RESULTS and self.planner is not None:
