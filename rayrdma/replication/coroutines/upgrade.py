@@ -83,6 +83,7 @@ class Conversion:
         load_new: Callable[[], type],
         loop: ReplicatedLoop,
     ) -> None:
+        self._live = value
         self._scheduler = scheduler
         self._options = options
         self._load_old = load_old
@@ -150,11 +151,17 @@ class Conversion:
         if problem:
             raise _refusal(problem)
         for task in self.restarted if self._options.between_rounds else ():
-            if not is_between_rounds(task.coroutine):
+            if not is_between_rounds(task.coroutine, self._kept_by_restart(task)):
                 raise MidRound(
                     f"nothing was upgraded, because {self._scheduler.name(task)} seems to be in the middle of a round, "
                     "whose work a restart would drop; try again later, or pass interrupt=True if it has nothing to lose"
                 )
+
+    def _kept_by_restart(self, task: Task) -> set[int]:
+        """Return the ids of the actor's attributes, and of the arguments with which a task starts again."""
+        origin = task.origin
+        arguments = (*origin.args, *origin.kwargs.values()) if isinstance(origin, Origin) else ()
+        return {*map(id, arguments), *map(id, getattr(self._live, "__dict__", {}).values())}
 
     def _find_changed_state(self) -> str:
         if misfit := find_misfit(self._frozen.parts, self._copy, self._frozen.old, self._new):

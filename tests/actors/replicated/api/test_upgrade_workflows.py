@@ -3,6 +3,7 @@
 import asyncio
 import os
 import time
+from contextlib import nullcontext
 
 import pydantic
 import pytest
@@ -237,3 +238,51 @@ def test_a_restart_waits_for_a_batch_in_a_local_variable(world):
     batcher.upgrade(Single, restart=["work"])
     batcher.put(3)
     assert batcher.put(4) == [[1, 2], 3]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("start", "is_lost"),
+    [("with_a_default", True), ("through_a_helper", True), ("with_an_attribute", False), ("with_its_own", False)],
+)
+def test_a_restart_waits_for_a_batch_in_a_parameter_unless_it_keeps_that(world, start, is_lost):
+    class Batcher:
+        def __init__(self):
+            self.jobs = asyncio.Queue()
+            self.pending = []
+            own = [[]] if start == "with_its_own" else []
+            self.task = asyncio.create_task(getattr(self, start)(*own))
+
+        def put(self, job):
+            self.jobs.put_nowait(job)
+
+        async def with_a_default(self, batch=None):
+            batch = batch or []
+            while True:
+                batch += [await self.jobs.get()]
+
+        async def through_a_helper(self):
+            await self.collect([], ["a setting"])
+
+        async def with_an_attribute(self):
+            await self.collect(self.pending, ["a setting"])
+
+        async def with_its_own(self, batch):
+            await self.collect(batch, ["a setting"])
+
+        async def collect(self, batch, settings):
+            while True:
+                batch.append((await self.jobs.get(), settings[0]))
+
+    class Edited(Batcher):
+        async def with_a_default(self, batch=None):
+            await self.collect([], [])
+
+        async def collect(self, batch, settings):
+            while True:
+                batch.append(await self.jobs.get())
+
+    batcher = rayrdma.replicated(Batcher).remote()
+    batcher.put(1)
+    with pytest.raises(rayrdma.UsageError, match="in the middle of a round") if is_lost else nullcontext():
+        batcher.upgrade(Edited, timeout=1, restart=[start])
