@@ -25,7 +25,7 @@ STORED_STRINGS = {
     *("make", "stop", "expire", "together", "where", "move out", "moved", "stuck", "tidy", "close"),
     *("the mail: ", "upgrade the class", "refuse an upgrade", "version of the class", "check the ttl"),
     *("_rayrdma_reads", "pool", "rayrdma.pool.", "::", "catch up with the pool"),
-    *("divert", "run the event loop", "accept the state"),
+    *("divert", "run the event loop", "accept the state", "*"),
 }
 """Method names in stored logs, the marker of read-only methods in stored classes, and parts of stored actors' names."""
 

@@ -32,6 +32,7 @@ _FRAMEWORK = {
     "references": "caller/remote/test_references.py::test_a_reference_reaches_a_task",
     "tunnels": "caller/sessions/test_tunnel.py::test_a_real_tunnel_carries_every_kind_of_call",
     "atomic actors": "code/test_ray_guard.py::test_half_a_method_stays_unless_it_is_atomic",
+    "actors at import": "code/test_actors_at_import_on_ray.py::test_a_ray_client_imports_the_module",
     "forks": "common/test_forks.py::test_parent_and_child_go_on_each_by_itself",
     "names": "directory/test_names.py::test_each_namespace_has_its_own_names",
     "pools": "directory/test_pools.py::test_nothing_is_lost_or_twice_when_its_processes_are_killed",

@@ -2,9 +2,18 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
-from rayrdma.actors.replicated.persistence.storage_config import JobStorage, check_seconds_options, set_job_storage
+import ray
+
+from rayrdma.actors.replicated.code.shipped_modules import imports_for_actor
+from rayrdma.actors.replicated.persistence.storage_config import (
+    STORAGE_PATH_VARIABLE,
+    JobStorage,
+    check_seconds_options,
+    set_job_storage,
+)
 from rayrdma.storage.paths import normalize_storage_path
 
 
@@ -26,4 +35,7 @@ def init(storage_path: str | Path, flush_seconds: float | None = None, keep: flo
         UsageError: the storage path is a file, or ``flush_seconds`` or ``keep`` is not a non-negative number.
     """
     check_seconds_options(flush_seconds=flush_seconds, keep=keep)
+    if imports_for_actor() and not ray.is_initialized():  # a replay or a dry run must not connect only for this
+        os.environ[STORAGE_PATH_VARIABLE] = normalize_storage_path(storage_path)
+        return
     set_job_storage(JobStorage(normalize_storage_path(storage_path), flush_seconds, keep))

@@ -13,6 +13,7 @@ import copy
 import math
 import time
 from collections.abc import Callable, Iterable
+from functools import partial
 from pathlib import Path
 from typing import Any, cast
 from zlib import crc32
@@ -29,14 +30,19 @@ from rayrdma.actors.replicated.caller.call_router import CallRouter
 from rayrdma.actors.replicated.caller.lost_actors import ACTOR_GONE_ERRORS, can_restore
 from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
 from rayrdma.actors.replicated.caller.refs.pooled_ref import MoveFailed, require_here
-from rayrdma.actors.replicated.code.class_inspection import check_method_options
+from rayrdma.actors.replicated.code.class_inspection import Returns, check_method_options
+from rayrdma.actors.replicated.code.importer import hosted_actors
+from rayrdma.actors.replicated.code.ray_guard import SkippedCall
+from rayrdma.actors.replicated.code.shipped_modules import imports_for_actor
 from rayrdma.actors.replicated.directory.history import protect_history
 from rayrdma.actors.replicated.directory.lookup import NamedActor, find_or_restore, receiver_of, stop_stand_alone_copy
 from rayrdma.actors.replicated.directory.ray_proxy import hook_ray_kill, publish_proxy, withdraw_proxy
 from rayrdma.actors.replicated.directory.recovery import router_for
-from rayrdma.actors.replicated.node.shared_credentials import share_credentials
+from rayrdma.actors.replicated.node.shared_credentials import hide_credentials, share_credentials
 from rayrdma.actors.replicated.outside.calls import add_call
 from rayrdma.actors.replicated.outside.step_context import forbid_own_actor
+from rayrdma.actors.replicated.persistence.pool_replay import POOL_NAME_PREFIX
+from rayrdma.actors.replicated.services.destinations import NAMED_BY_HANDLE
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
 from rayrdma.actors.replicated.spec.arguments import pack_checked_arguments
 from rayrdma.actors.replicated.spec.names import NAMESPACE_SEPARATOR, check_actor_name
@@ -247,6 +253,122 @@ class Handle(Generic[T_co]):
         withdraw_proxy(router.ref)
 
 
+class DeferredHandle(Handle):
+    """The handle that a module gets while it is imported for an actor. It finds or creates its actor on first use.
+
+    A lookup during that import could wait for the very process that is importing. A method never looks the actor up
+    either, but sends to its name, so that a replay needs no cluster. Stored pickles name this class.
+
+    Args:
+        name: the actor's name; empty if it has none.
+        module: the module that defines the actor's class; empty if that is unknown.
+        returns: the members of that class that handles treat specially.
+        create: returns the real handle. None looks the name up.
+        pool: the pool in which ``create`` looks for the actor first.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        namespace: str | None,
+        storage_path: str | Path | None,
+        module: str = "",
+        returns: Returns = (),
+        create: Callable[[], Handle] | None = None,
+        pool: str | None = None,
+    ) -> None:
+        hook_ray_kill()
+        self._name, self._namespace, self._storage_path = name, namespace, storage_path
+        self._module, self._returns, self._pool = module, returns, pool
+        self._find = create or partial(_look_up, name, namespace, storage_path)
+        self._found: list[Handle] = []
+
+    def __reduce__(self) -> Any:
+        return DeferredHandle, (self._name, self._namespace, self._storage_path, self._module, self._returns)
+
+    def __repr__(self) -> str:
+        return f"<replicated {self._name!r}>"
+
+    def __eq__(self, other: object) -> bool:
+        # A restarted replica has a copy in its state where the others have the module's handle. All must agree.
+        if isinstance(other, DeferredHandle) and in_replicated_method():
+            return self._receiver == other._receiver
+        return super().__eq__(other)
+
+    __hash__ = Handle.__hash__
+
+    def __getattr__(self, method: str) -> Any:
+        if method.startswith("__") and not method.startswith("__ray"):  # pickle and copy probe for these
+            raise AttributeError(method)
+        if self._waits_for_import():
+            return SkippedMethod(self, method)
+        # This is not cached, because a step on the leader must not change what the leader's methods get.
+        return Method(self, method) if in_replicated_method() else getattr(self._real_handle(), method)
+
+    @property
+    def _router(self) -> CallRouter:  # type: ignore[override]
+        return self._real_handle()._router
+
+    @property
+    def _origin(self) -> str:  # type: ignore[override]
+        return self._real_handle()._origin
+
+    @property
+    def _receiver(self) -> Receiver:
+        self._require_name()
+        return Receiver(_name_in_message(self._name, self._namespace), "", NAMED_BY_HANDLE)
+
+    def _default_returns(self, method: str) -> int:
+        return dict(self._returns).get(method, 1)
+
+    def _waits_for_import(self) -> bool:
+        """Return whether this thread is importing a module that the actor's replicas cannot start without."""
+        if not imports_for_actor():
+            return False
+        return _is_importing(self._module) or any(map(self._needs_host, hosted_actors()))
+
+    def _needs_host(self, host: str) -> bool:
+        """Return whether a lookup of this actor would wait for the actor or the pool of a full name."""
+        if not host or host.startswith(POOL_NAME_PREFIX):
+            # Without the class, a lookup searches every pool.
+            return not self._module or f"{host}.".startswith(f"{POOL_NAME_PREFIX}{self._pool}.")
+        return _name_in_message(self._name, self._namespace or None) in (host, host.split(NAMESPACE_SEPARATOR, 1)[-1])
+
+    def _require_name(self) -> None:
+        if not self._name:  # creating one here would silently give each process an actor of its own
+            raise UsageError(
+                "an actor's processes cannot find an unnamed actor that their module creates at import; create it "
+                "with a name and get_if_exists=True"
+            )
+
+    def _real_handle(self) -> Handle:
+        if self._waits_for_import():
+            SkippedCall(self._name).wait()
+        self._require_name()
+        if in_replicated_method():
+            raise UsageError(
+                f"a method can only send to {self._name!r}, because a module got that handle at import; use "
+                ".remote(), or pass the handle to the method"
+            )
+        if not self._found:  # if threads race, they all use the first result
+            self._found.append(self._find())
+        return self._found[0]
+
+
+def must_defer(module: str = "") -> bool:
+    """Return whether the caller gets a `DeferredHandle`, given the module of the actor's class if that is known.
+
+    No actor waits for the imports of a task's or a step's worker. A worker therefore defers only the actors of the
+    module itself, which the program's import has created.
+    """
+    return bool(imports_for_actor() and hosted_actors()) or _is_importing(module)
+
+
+def _is_importing(module: str) -> bool:
+    """Return whether this thread is importing a shipped module, or a package that contains it."""
+    return any(f"{module}.".startswith(f"{name}.") for name in imports_for_actor())
+
+
 class Termination:
     """Ray's ``actor.__ray_terminate__``."""
 
@@ -421,6 +543,16 @@ class Method(Generic[T_co]):
         return refs if count else None
 
 
+class SkippedMethod(Method[Any]):
+    """A method that a module calls on its own actor while it is imported for that actor."""
+
+    _handle: DeferredHandle
+
+    def remote(self, *args: Any, **kwargs: Any) -> Any:
+        """Do nothing, because the program's own import makes this call."""
+        return SkippedCall(self._handle._name)
+
+
 def get_actor(
     name: str, namespace: str | None = None, storage_path: str | Path | None = None, take_over: bool = False
 ) -> Handle:
@@ -444,9 +576,19 @@ def get_actor(
         UsageError: ``name`` or ``namespace`` is invalid.
         EnvironmentProblem: the actor exists in storage but cannot be restored.
     """
+    check_actor_name(name, namespace)
+    if must_defer():
+        return DeferredHandle(name, namespace, hide_credentials(storage_path))
     if in_replicated_method():
-        check_actor_name(name, namespace)
-        return cast(Handle, NamedActor(name if namespace is None else f"{namespace}{NAMESPACE_SEPARATOR}{name}"))
+        return cast(Handle, NamedActor(_name_in_message(name, namespace)))
+    return _look_up(name, namespace, storage_path, take_over)
+
+
+def _name_in_message(name: str, namespace: str | None) -> str:
+    return name if namespace is None else f"{namespace}{NAMESPACE_SEPARATOR}{name}"
+
+
+def _look_up(name: str, namespace: str | None, storage_path: str | Path | None, take_over: bool = False) -> Handle:
     # An actor that is already running may need new storage credentials after a key rotation.
     share_credentials(storage_path)
     ref = find_or_restore(name, namespace, storage_path, take_over)

@@ -10,7 +10,7 @@ import secrets
 import uuid
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from functools import lru_cache
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any, NoReturn, overload
 
@@ -21,7 +21,7 @@ from ray.exceptions import RayActorError
 
 from rayrdma.actors.ray_support.nodes import first_nodes
 from rayrdma.actors.replicated.api.generics import T_co
-from rayrdma.actors.replicated.api.handle import Handle
+from rayrdma.actors.replicated.api.handle import DeferredHandle, Handle, must_defer
 from rayrdma.actors.replicated.api.options import (
     check_pool,
     check_ray_keywords,
@@ -257,6 +257,17 @@ class ReplicatedClass(ClassStandIn[T_co]):
                 name belongs to an actor of another class; or the cluster has too few nodes.
             ValueError: the name is taken and ``get_if_exists`` is False, as with Ray actors.
         """
+        if must_defer(module := self._kind.__module__):
+            # The program's own import has taken the name.
+            create = partial(self.options(get_if_exists=True)._get_or_create, args, kwargs)
+            returns = returns_of(self._kind)
+            return DeferredHandle(
+                self._name, self._namespace, self._storage_path, module, returns, create, self._shares
+            )
+        return self._get_or_create(args, kwargs)
+
+    def _get_or_create(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Handle:
+        """Do the work of `remote`."""
         if in_replicated_method():
             running_machine("replicated actors")  # a release's command gets the error that it got then
             forbid_in_method("create a replicated actor")

@@ -32,7 +32,7 @@ from rayrdma.actors.replicated.code.captured_values import captured_digest, dump
 from rayrdma.actors.replicated.code.class_inspection import Returns, async_methods_of, returns_of
 from rayrdma.actors.replicated.code.data_files import DataFile, are_replaced, find_data_files, with_history
 from rayrdma.actors.replicated.code.packages import bundled_package, find_spec, is_user_module, package_of
-from rayrdma.actors.replicated.code.shipped_modules import Outdated, Source
+from rayrdma.actors.replicated.code.shipped_modules import Outdated, Source, is_being_imported
 from rayrdma.linux_constants import CLOCK_BOOTTIME
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE, Record
@@ -55,11 +55,14 @@ class ModuleSource(Record, frozen=True):
         text: the module's source text.
         file: the path from which the module was imported; empty for a package without an ``__init__.py``.
         folders: the directories in which a package's submodules are found; None if the module is not a package.
+        defers_actors: whether the actors that the module gets at import are deferred (see `imports_for_actor`).
+            False if a release has bundled it, because its stored commands must replay with the handles that they had.
     """
 
     text: str
     file: str
     folders: tuple[str, ...] | None
+    defers_actors: bool = False
 
 
 @hashed_without("data_files", "removed")
@@ -102,7 +105,7 @@ class ClassCode(Record, frozen=True):
     @property
     def sources(self) -> dict[str, Source]:
         """The bundled modules as `ShippedModules` takes them."""
-        return {name: (each.text, each.file, each.folders) for name, each in self.modules.items()}
+        return {name: (each.text, each.file, each.folders, each.defers_actors) for name, each in self.modules.items()}
 
     @property
     def outdated(self) -> list[Outdated]:
@@ -255,7 +258,7 @@ def _collect_sources(names: list[str], own: str, modules: dict[str, ModuleSource
     """Add to ``modules`` the sources of the user's modules among ``names``, and of those that they import in turn."""
     for name in names:  # the loop appends each module's parent package and imports to the list
         if name not in modules and is_user_module(name, own) and (source := _read_source(name)) is not None:
-            modules[name] = source
+            modules[name] = msgspec.structs.replace(source, defers_actors=True)
             names += [
                 name.rpartition(".")[0],
                 *_imports(_parse_without_docstrings(source.text), name, source.folders is not None),
@@ -320,6 +323,8 @@ def _matches_source(module: ModuleType, text: str) -> bool:
     }
     if not written.issuperset(_code_signature(code) for code in local if "@pytest_ar" not in code.co_names):
         return False
+    if is_being_imported(module.__spec__):  # it still lacks the definitions below the running line
+        return True
     tree = _parse_without_docstrings(text)
     classes = [(vars(module).get(part.name), part) for part in tree.body if isinstance(part, ast.ClassDef)]
     return _has_definitions(vars(module), tree) and all(

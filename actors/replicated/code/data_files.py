@@ -36,10 +36,10 @@ class DataFile(NamedTuple):
 
 def find_data_files(sources: Mapping[str, Source]) -> tuple[DataFile, ...]:
     """Return the files that string literals name, starting from each module's directory and those of its parents."""
-    if not any(word in text for text, _, _ in sources.values() for word in LOCATORS):
+    if not any(word in text for text, *_ in sources.values() for word in LOCATORS):
         return ()
     found: dict[Path, DataFile] = {}
-    for module, (text, file, _) in sorted(sources.items()):
+    for module, (text, file, *_) in sorted(sources.items()):
         root = Path(import_root(module, file))
         for folder in (each for each in Path(file).parents if each.is_relative_to(root)):
             for path in _named_files(folder, _path_parts(text)):

@@ -51,10 +51,16 @@ class ModuleSet:
 
 
 class BundleImporter(ShippedModules):
-    """An import hook that serves the bundled modules of one actor or one pool, in a process that runs nothing else."""
+    """An import hook that serves the bundled modules of one actor or one pool, in a process that runs nothing else.
 
-    def __init__(self) -> None:
+    Attributes:
+        actor_name: the full name of the actor or the pool that waits for this process's imports. It is empty while
+            a pool's stored log is replayed.
+    """
+
+    def __init__(self, actor_name: str = "") -> None:
         super().__init__({})
+        self.actor_name = actor_name
         self.code = NO_CODE  # the bundle that was used last
         self._sets: dict[bytes, ModuleSet] = {}
         self._owners: dict[str, ModuleSet] = {}  # the `ModuleSet` that currently provides each module name
@@ -90,6 +96,11 @@ class BundleImporter(ShippedModules):
         self.shipped_sources.update(used.sources)
         sys.modules.update(used.set_aside)
         used.set_aside, self._last = {}, used
+
+
+def hosted_actors() -> list[str]:
+    """Return the `BundleImporter.actor_name` of this process. The list is empty in a task's or a step's worker."""
+    return [finder.actor_name for finder in sys.meta_path if isinstance(finder, BundleImporter)]
 
 
 class UserProcessModules:

@@ -11,8 +11,9 @@ from functools import cache, wraps
 from importlib import import_module
 from pkgutil import resolve_name
 from types import ModuleType
-from typing import Any
+from typing import Any, NamedTuple, NoReturn
 
+from rayrdma.actors.replicated.code.shipped_modules import deferred_at_import
 from rayrdma.actors.replicated.determinism.patches import Patch, PatchGroup, replace_attribute
 from rayrdma.actors.replicated.outside.context import begin_effect, outside_method
 from rayrdma.actors.replicated.outside.step_context import IN_STEPS, blocked_actor
@@ -48,11 +49,33 @@ LEADER_ONLY = (
 """The functions that read or change the cluster. In a method they are effects."""
 
 
+class SkippedCall(NamedTuple):
+    """The result of a ``.remote()`` that a module calls on its own actor while it is imported for that actor."""
+
+    actor: str
+
+    def wait(self) -> NoReturn:
+        """Raise UsageError, because the actor cannot respond before the import ends."""
+        raise UsageError(
+            f"a module cannot wait for the actor {self.actor!r} at import, because a replica must import it before it "
+            "can respond; move that call into a function"
+        )
+
+
+def refuse_skipped_calls(refs: Any) -> None:
+    """Raise UsageError if the argument of ``ray.get`` has a `SkippedCall`."""
+    for ref in refs if isinstance(refs, list) else [refs]:
+        if type(ref) is SkippedCall:
+            ref.wait()
+
+
 def redirected(path: str, real: Callable[..., Any]) -> Callable[..., Any]:
     """Return the function to put in place of one in `IN_METHODS`."""
 
     @wraps(real)
     def call(*args: Any, **kwargs: Any) -> Any:
+        if path == "ray.get" and args:
+            refuse_skipped_calls(args[0])
         if path in IN_STEPS and blocked_actor(None) is not None:
             return IN_STEPS[path](real, *args, **kwargs)
         return (replacement_for(path) if in_replicated_method() else real)(*args, **kwargs)
@@ -90,6 +113,7 @@ def _refused(path: str, real: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _ray_patches(ray: ModuleType) -> Iterator[Patch]:
+    yield replace_attribute(ray, "init", deferred_at_import(ray.init))
     wrappers = dict.fromkeys(IN_METHODS, redirected) | dict.fromkeys(LEADER_ONLY, _as_effect)
     for path, wrap in (*wrappers.items(), ("ray.actor.exit_actor", _refused)):
         owner_path, _, name = path.rpartition(".")

@@ -9,19 +9,19 @@ This module imports only the standard library, and is pickled by value for worke
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import wraps
+from functools import partial, wraps
 from hashlib import file_digest
 from importlib.machinery import ModuleSpec, SourceFileLoader
 from importlib.util import spec_from_file_location
 from os.path import abspath, exists
 from pathlib import PurePath
-from types import CodeType, FunctionType, ModuleType
+from types import CodeType, FrameType, FunctionType, ModuleType
 from typing import Any, TypeAlias
 
-Source: TypeAlias = tuple[str, str, Sequence[str] | None]
-"""The text, file and folders of a `ModuleSource`."""
+Source: TypeAlias = tuple[str, str, Sequence[str] | None, bool]
+"""The fields of a `ModuleSource`."""
 Outdated: TypeAlias = tuple[str, str, int]
 """A module, the path of a data file that it names, and the checksum of a content that an upgrade has replaced."""
 PICKLERS = "cloudpickle.cloudpickle", "ray.cloudpickle.cloudpickle"
@@ -62,10 +62,12 @@ class SourceLoader(SourceFileLoader):
 
     Attributes:
         shipped_path: the file name in the compiled code, which is thus equal on all nodes.
+        defers_actors: as in `ModuleSource`.
     """
 
-    def __init__(self, name: str, path: str, text: str, shipped_path: str) -> None:
+    def __init__(self, name: str, path: str, text: str, shipped_path: str, defers_actors: bool = False) -> None:
         super().__init__(name, path)
+        self.defers_actors = defers_actors
         self.shipped_path = shipped_path
         self._text = text
 
@@ -102,7 +104,7 @@ class ShippedModules:
             raise ModuleNotFoundError(f"an upgrade has removed the module {name!r}", name=name)
         if name not in self.shipped_sources:
             return None
-        text, file, shipped_folders = self.shipped_sources[name]
+        text, file, shipped_folders, defers_actors = self.shipped_sources[name]
         roots: dict[str, str] = {}
         for each in [file] if file else shipped_folders or ():
             roots |= self._find_move(name, each)
@@ -111,7 +113,7 @@ class ShippedModules:
             spec = ModuleSpec(name, None, is_package=True)
             spec.submodule_search_locations = folders or []
             return spec
-        loader = SourceLoader(name, _moved(file, roots), text, file)
+        loader = SourceLoader(name, _moved(file, roots), text, file, defers_actors)
         return spec_from_file_location(name, loader.path, loader=loader, submodule_search_locations=folders)
 
     def _find_move(self, name: str, path: str) -> dict[str, str]:
@@ -150,6 +152,50 @@ def finder_of(name: object) -> Any:
     """Return the `ShippedModules` that serves a module, or None. In a worker, its class is a copy."""
     finders: list[Any] = [each for each in sys.meta_path if name in getattr(each, "shipped_sources", ())]
     return next((each for each in finders if name not in each.removed), None)
+
+
+def imports_for_actor() -> list[str]:
+    """Return the shipped modules that this thread is in the middle of importing.
+
+    Such an import only repeats that of the user's program, in order to get the module's definitions. What the module
+    does to the cluster meanwhile is therefore deferred.
+    """
+    names = []
+    frame: FrameType | None = sys._getframe()
+    while frame is not None:
+        spec = frame.f_globals.get("__spec__")
+        # Test an attribute instead of the loader's class, of which a worker has a copy.
+        is_shipped = getattr(getattr(spec, "loader", None), "defers_actors", False)
+        if is_shipped and frame.f_code.co_name == "<module>" and is_being_imported(spec):
+            names.append(frame.f_globals["__name__"])
+        frame = frame.f_back
+    return names
+
+
+def is_being_imported(spec: ModuleSpec | None) -> bool:
+    """Return whether the top-level code of a module is still running, given the module's spec."""
+    return getattr(spec, "_initializing", False)
+
+
+def deferred_at_import(real_init: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap ``ray.init``, so that a module that is imported for an actor connects only if it needs to.
+
+    A worker is connected already. In a replay's subprocess, Ray calls ``ray.init`` itself on the first use.
+    """
+    connect = real_init
+
+    @wraps(real_init)
+    def init(*args: Any, **kwargs: Any) -> Any:
+        nonlocal connect
+        is_automatic = sys._getframe(1).f_globals.get("__name__", "").startswith("ray.") and not (args or kwargs)
+        if is_automatic:
+            return connect()
+        if not imports_for_actor():
+            return real_init(*args, **kwargs)
+        connect = partial(real_init, *args, **kwargs)
+        return None
+
+    return init
 
 
 def _relocate_loaded_functions(pickler: Any) -> None:

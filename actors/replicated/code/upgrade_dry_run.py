@@ -19,7 +19,9 @@ comparable.
 """
 
 
-def dry_run_upgrade(first: ClassCode, arguments: bytes, state: bytes, timeout: float) -> int | bytes | str:
+def dry_run_upgrade(
+    first: ClassCode, arguments: bytes, state: bytes, timeout: float, name: str = ""
+) -> int | bytes | str:
     """Dry-run an upgrade in a subprocess.
 
     Args:
@@ -27,18 +29,19 @@ def dry_run_upgrade(first: ClassCode, arguments: bytes, state: bytes, timeout: f
         arguments: the packed arguments of the `UPGRADE` command.
         state: a snapshot of the actor.
         timeout: the maximum duration in seconds.
+        name: the actor's full name.
     Returns:
         The digest of the upgraded state (int), the exception that the upgrade raised, encoded as a call's response
         (bytes), or the reason why the dry run failed (str).
     """
     try:
-        return call_in_subprocess(partial(_run_upgrade, first, arguments, state), timeout)
+        return call_in_subprocess(partial(_run_upgrade, first, arguments, state, name), timeout)
     except TimeoutError:
         return f"it did not finish within {timeout:g} seconds"
 
 
-def _run_upgrade(first: ClassCode, arguments: bytes, state: bytes) -> int | bytes | str:
-    load_version = make_class_loader(BundleImporter(), first)
+def _run_upgrade(first: ClassCode, arguments: bytes, state: bytes, name: str) -> int | bytes | str:
+    load_version = make_class_loader(BundleImporter(name), first)
     machine = CoroutineMachine(None, load=load_version, version=NO_STATE)
     machine.restore(state)
     outcome = machine.try_upgrade(arguments, DRY_RUN_MOMENT)

@@ -22,7 +22,7 @@ from rayrdma.actors.ray_support import ray_private
 from rayrdma.actors.ray_support.ray_private import GLOBAL_WORKER, RUN_SETUP_HOOK, SETUP_HOOK_VARIABLE
 from rayrdma.actors.replicated.code import shipped_modules
 from rayrdma.actors.replicated.code.bundle import ClassCode
-from rayrdma.actors.replicated.code.shipped_modules import Outdated, ShippedModules, Source
+from rayrdma.actors.replicated.code.shipped_modules import Outdated, ShippedModules, Source, deferred_at_import
 
 USER_HOOK_VARIABLE = "RAYRDMA_USER_SETUP_HOOK"
 """Holds the job's own ``worker_process_setup_hook``, whose place ours takes."""
@@ -52,6 +52,7 @@ def _use_modules(sources: dict[str, Source], removed: tuple[str, ...], outdated:
     for name in sources:  # Ray may have preloaded the job's version
         sys.modules.pop(name, None)
     ShippedModules(sources, removed, outdated).install()
+    ray.init = deferred_at_import(ray.init)
 
 
 def _use_namespace(default: str) -> None:

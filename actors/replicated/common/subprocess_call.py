@@ -51,7 +51,7 @@ def call_in_subprocess(
     Raises:
         TimeoutError: the function did not return within ``timeout`` seconds.
     """
-    environment = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
+    environment = os.environ | _ray_variables() | {"PYTHONPATH": os.pathsep.join(sys.path)}
     environment["PYTHONOPTIMIZE"] = str(sys.flags.optimize if optimize is None else optimize)
     if hash_seed:
         environment["PYTHONHASHSEED"] = hash_seed
@@ -83,6 +83,15 @@ def call_in_subprocess(
     for level, message in records:
         logger.log(level, "%s", message)
     return value  # type: ignore[no-any-return]
+
+
+def _ray_variables() -> dict[str, str]:
+    """Return the variables with which a user's module finds this process's Ray. It would otherwise start a new one."""
+    ray = sys.modules.get("ray")  # the child imports this module too, and may not need Ray
+    if ray is None or not ray.is_initialized():
+        return {}
+    context = ray.get_runtime_context()
+    return {"RAY_ADDRESS": context.gcs_address, "RAY_NAMESPACE": context.namespace}
 
 
 def _failure(child: subprocess.CompletedProcess[bytes], step: str) -> str:

@@ -83,7 +83,7 @@ class Gateway:
         self._directory = directory
         self._replica: LocalReplica | None = None
         # Successive replicas share the modules, because cloudpickle reuses a class that it has loaded with them.
-        self._modules = BundleImporter()
+        self._modules = BundleImporter(name)
         self._exclusion_reason = ""  # why this process can never host a replica; empty if it can
         self._lookup_error: EnvironmentProblem | None = None  # the error that lookups get instead of the spec
         self._clients = threading.local()  # one LogClient per thread
@@ -229,7 +229,7 @@ class Gateway:
 
         ``code/upgrade_dry_run.py`` defines the arguments and the result.
         """
-        return dry_run_upgrade(self._spec.code, arguments, state, timeout)
+        return dry_run_upgrade(self._spec.code, arguments, state, timeout, self._name)
 
     @ray_method(concurrency_group=CALLS_GROUP)  # type: ignore[untyped-decorator]
     def versions(self) -> tuple[int, str, str]:

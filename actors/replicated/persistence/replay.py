@@ -88,7 +88,7 @@ def replay(
     snapshot = read_snapshot(stored.state)
     if other_python := snapshot.python != PYTHON_VERSION:
         forbid_pickled_code(snapshot.kind)
-    modules = BundleImporter()
+    modules = BundleImporter(name)
     snapshot.imitate_writer()
     with _explaining_refused_frames(snapshot, name, drops):
         machine = _initial_machine(modules, snapshot, name, drops)
@@ -137,7 +137,7 @@ def replay(
 def check_opens(snapshot: Snapshot, name: str) -> None:
     """Check that a result of `replay` can be loaded in this process too."""
     with _explaining_refused_frames(snapshot, name, drops=False):
-        if _initial_machine(BundleImporter(), snapshot, name).execution.unreproduced:
+        if _initial_machine(BundleImporter(name), snapshot, name).execution.unreproduced:
             raise FramesRefused("replaying the calls that recreate its coroutines produces a different state")
 
 

@@ -28,6 +28,8 @@ DELIVERY_CALL_TIMEOUT_S = 5.0
 """The timeout of each request to a log. A route that waits longer also shows up in the actor's status."""
 PROBE_VALID_S = 0.1
 """Time for which a log that has responded to a probe is assumed to be available."""
+NAMED_BY_HANDLE = "*"
+"""The storage path of a receiver without an id whose name comes from a handle. Stored messages contain this value."""
 MAX_CACHED_RECEIVERS = 100_000
 """The maximum number of cached destinations. A full cache is cleared."""
 
@@ -152,7 +154,7 @@ class ReceiverCache:
             return ActorStopped()
         # A primitive, such as a `Queue`, is a client class whose methods differ from those of the actor behind it.
         # Only a handle can translate them, and a name cannot.
-        if not receiver.origin and ref.spec.is_primitive:
+        if not receiver.origin and ref.spec.is_primitive and receiver.storage_path != NAMED_BY_HANDLE:
             return UsageError(f"a {ref.spec.kind} cannot receive messages by name; pass the sender its handle")
         found = Destination(ref.callers, ref.method_suffix, ref.spec.address(ref.name))
         if len(self._known) + len(self._evicted) + len(self._probed_at) > MAX_CACHED_RECEIVERS:

@@ -23,7 +23,12 @@ from rayrdma.actors.ray_support import ray_private
 from rayrdma.actors.ray_support.hash_seed import read_worker_seed
 from rayrdma.actors.ray_support.nodes import run_on_nodes
 from rayrdma.actors.replicated.caller.remote import ray_hooks, waiting, without_hooks
-from rayrdma.actors.replicated.code.ray_guard import install_ray_guard, redirected, replacement_for
+from rayrdma.actors.replicated.code.ray_guard import (
+    install_ray_guard,
+    redirected,
+    refuse_skipped_calls,
+    replacement_for,
+)
 from rayrdma.actors.replicated.code.worker_setup import export_worker_setup
 from rayrdma.actors.replicated.common.threads import prepare_for_shutdown
 from rayrdma.actors.replicated.directory.ray_proxy import (
@@ -225,6 +230,8 @@ def _guarded_functions(kernel: Kernel) -> dict[str, Callable[..., Any]]:
     """Return the simulated functions that behave differently inside a replicated method, by their names in Ray."""
 
     def guarded(function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+        if function is ray_objects.get and args:
+            refuse_skipped_calls(args[0])
         if in_replicated_method():
             return replacement_for(f"ray.{function.__name__}")(*args, **kwargs)
         if (hook := getattr(waiting, function.__name__, None)) is not None:
