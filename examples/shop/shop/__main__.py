@@ -32,6 +32,15 @@ def upgrade(let_finish: bool = False, restart: list[str] | None = None) -> None:
 
 
 @app.command()
+def upgrade_web() -> None:
+    """Switch the web front's actor to this job's code."""
+    from shop.web import Baskets, baskets  # imported late: this connects to Ray and gets the actors
+
+    baskets.upgrade(Baskets)
+    print(f"the baskets run version {baskets.status().version}")
+
+
+@app.command()
 def quote(products: list[str]) -> None:
     """Print the price of some products."""
     print(f"{connect().quote(Cart(items=Counter(products)))} cents")

@@ -22,12 +22,14 @@ from tests.actors import heads
 from tests.actors.leftovers import processes, wait_for, wait_until_gone
 from tests.examples.shop.payments import payment_service
 from tests.examples.shop.releases import EXAMPLE, JOB_OPTIONS, Release, read_requests
+from tests.examples.shop.web_customer import ordering
 from tests.ray_home import ray_home
 from tests.test_wheel import build, copy_checkout
 
 pytestmark = [pytest.mark.live, pytest.mark.stock, pytest.mark.timeout(2400)]
 
 TIMEOUT_S = 300
+ACTORS = "shop", "baskets"
 
 
 @pytest.fixture
@@ -82,10 +84,28 @@ class Terminal:
         """Run one of the shop's commands as a job, and return its output when it has ended."""
         return self.run("ray", "job", "submit", *JOB_OPTIONS, "--", "python", "-m", "shop", *arguments)
 
-    def healthy_leader(self) -> dict[str, Any]:
-        """Wait until the shop is healthy, and return the status of its leader."""
+    @contextlib.contextmanager
+    def web_front(self) -> Iterator[str]:
+        """Run the web server as a job, and yield its URL once both workers have started."""
+        port = free_port()
+        server = "python", "-m", "uvicorn", "shop.web:app", "--workers", "2", "--port", str(port)
+        self.run("ray", "job", "submit", "--no-wait", "--submission-id", "web", *JOB_OPTIONS, "--", *server)
+
+        def started_workers() -> int:
+            return self.run("ray", "job", "logs", "web").count("startup complete")
+
+        try:
+            wait_for(lambda: heads.is_listening(port) and started_workers() == 2, "the web workers", TIMEOUT_S)
+            yield f"http://127.0.0.1:{port}"
+            assert started_workers() == 2, "a web worker has restarted"
+        finally:
+            print(self.run("ray", "job", "logs", "web"))
+            self.run("ray", "job", "stop", "web")
+
+    def healthy_leader(self, actor: str = "shop") -> dict[str, Any]:
+        """Wait until an actor is healthy, and return the status of its leader."""
         (status,) = json.loads(
-            self.run("rayrdma", "status", "--wait", "healthy", "--timeout", str(TIMEOUT_S), "--json")
+            self.run("rayrdma", "status", actor, "--wait", "healthy", "--timeout", str(TIMEOUT_S), "--json")
         )
         (leader,) = (replica for replica in status["replicas"].values() if replica["leads"])
         assert (status["failures"], leader["tasks"]["failures"], leader["nondeterministic"]) == ([], [], {})
@@ -162,3 +182,46 @@ def test_the_shop_is_deployed_fixed_killed_and_resumed(
         ("carrier", "bob-1"): [{"grams": 28000, "postage_cents": 390}],
         ("carrier", "eve-1"): [{"grams": 29800, "postage_cents": 390}],
     }
+
+
+def test_the_web_front_takes_orders_through_a_kill_an_upgrade_and_a_stop(
+    private: tuple[str, Path], installation: Path, payments_port: int, tmp_path: Path
+):
+    source = Release().write(tmp_path, payments_port)
+    with cluster(*private, source) as terminal:
+        terminal.shop("deploy")
+        with terminal.web_front() as url, ordering(url) as customer:
+            customer.fill_basket("kept")
+            customer.wait_for_orders()
+
+            for actor in ACTORS:
+                os.kill(terminal.healthy_leader(actor)["pid"], signal.SIGKILL)
+                customer.wait_for_orders()
+
+            version = terminal.healthy_leader("baskets")["version"]
+            Release(shipping_cents=390).write(tmp_path, payments_port)
+            web = source / "shop/web.py"
+            web.write_text(web.read_text().replace("TIMEOUT_S = 30", "TIMEOUT_S = 31"))
+            terminal.shop("upgrade")
+            terminal.shop("upgrade-web")
+            assert terminal.healthy_leader("baskets")["version"] != version
+            customer.wait_for_orders()
+
+            # Without requests, `resume` restores the actors. With them, a web worker may be first.
+            for pause in customer.paused, contextlib.nullcontext:
+                with pause():
+                    for actor in ACTORS:
+                        terminal.run("rayrdma", "stop", actor)
+                    resumed = terminal.run("rayrdma", "resume", tmp_path / "actors", *JOB_OPTIONS)
+                assert resumed == "'baskets' runs\n'shop' runs\n"
+                customer.wait_for_orders()
+
+            customer.is_done.set()
+            customer.buying.result()
+            customer.place("kept")
+            orders = {order_id: customer.wait_for_shipment(order_id) for order_id in customer.acknowledged}
+
+    assert (orders["web-0"]["charged_cents"], orders["kept"]["charged_cents"]) == (2890, 2790)
+    payments = {order: runs for (provider, order), runs in read_requests(tmp_path).items() if provider == "payment"}
+    assert payments.keys() == orders.keys()
+    assert all(len({run["key"] for run in runs}) == 1 for runs in payments.values())
