@@ -7,13 +7,13 @@ from ray.util.queue import Empty
 
 import rayrdma
 from tests.simulation.clients import RETRY_DELAY_S, Client
-from tests.simulation.configuration import LEASE_S
+from tests.simulation.configuration import LEASE_S, WAITING_LEDGER
+from tests.simulation.progress import abandoned_work, dead_tasks
 
 WATCH_WAIT_S = 20.0
 CANCELLATION_WAIT_S = 20.0
 """After this time, a call that is still suspended will never be cancelled, and so cannot change the ledger."""
-REFUSED_STEP = "was cancelled, because the state would take"
-"""A background task ends with this failure if the state cannot grow during one of its steps."""
+EXPORT_WAIT_S = 10.0
 
 
 class Auditor(Client):
@@ -28,6 +28,8 @@ class Auditor(Client):
     def work(self):
         self._started = self.kernel.now
         created = [name for name in self.run.created if self._exists(name)]  # flush_seconds may lose a creation
+        if self.configuration.has_troubles:
+            self._until("abandoned work ends", WAITING_LEDGER, self._is_at_rest)
         for name, _ in self.configuration.ledgers if self.configuration.calls_out else ():
             self._until("a ledger's calls are settled", name, self._read_outcomes)
         for name in [*self.run.permanent_actors, *created]:
@@ -35,6 +37,8 @@ class Auditor(Client):
         self.history.ledgers = {name: [] for name in self.run.created}
         for name in [*dict(self.configuration.ledgers), *created]:
             self._until("a ledger can be read", name, self._read)
+        if self.configuration.max_tail:
+            self._until("a ledger's calls can be listed", WAITING_LEDGER, self._list_calls)
         if "queue" in self.features:
             self._until("the queue is empty", "queue", self._drain)
         if "leases" in self.features:
@@ -64,6 +68,23 @@ class Auditor(Client):
             return False
         return True
 
+    def _is_at_rest(self, name):
+        status = self.handle(name).status()
+        left = abandoned_work(self.history, status)
+        self.waits_for = self.waits_for[0], left or status
+        self.history.rested_at = self.kernel.now
+        return status.leader is not None and not left
+
+    def _list_calls(self, name):
+        handle = self.handle(name)
+        self.history.listed_calls = rayrdma.list_calls(handle)
+        if dead := dead_tasks(self.history):
+            gauge, deadline = ("rayrdma_failed_calls", handle.status().name), self.kernel.now + EXPORT_WAIT_S
+            while self.history.gauges.get(gauge, 0) < len(dead) and self.kernel.now < deadline:
+                time.sleep(RETRY_DELAY_S)
+            self.history.exported_failures = self.history.gauges.get(gauge, 0)
+        return True
+
     def _is_healthy(self, name):
         status = self.handle(name).status()
         self.history.unrepeatable.update(status.nondeterministic)
@@ -71,17 +92,15 @@ class Auditor(Client):
         self.history.failed_messages[name] = status.messages.failures
         self.history.failed_tasks[name] = status.tasks.failed
         if dict(self.configuration.ledgers).get(name) and not status.pool:
-            self.history.moved.append(name)
-        waits = self.configuration.waits(name)
-        if "full_shared_memory" in self.configuration.faults and not status.tasks.background:
-            if any(REFUSED_STEP in failure for failure in status.tasks.failures):
-                self.history.closed_gates.add(name)
-            waits = waits and name not in self.history.closed_gates
+            self.history.moved[name] = status.moved
+        has_leader = status.whole and status.leader is not None  # a replica that is starting reports too few tasks
+        if self.configuration.waits(name) and has_leader and "_open_periodically" not in status.tasks.background:
+            self.history.closed_gates.add(name)
         # As in Ray, a .remote() call outlives its caller. The leader must have cancelled every other call.
         orphans = sum(call.is_remote and call.end == math.inf for call in self.history.of_kind("hang"))
         orphans *= self.kernel.now > self._started + CANCELLATION_WAIT_S
         has_calls = status.tasks.calls.keys() - {"hang"} or status.tasks.calls.get("hang", 0) > orphans
-        is_settled = not has_calls and [*status.tasks.background] == ["_open_periodically"] * waits
+        is_settled = not has_calls and status.tasks.background.keys() <= {"_open_periodically"}
         return status.whole and is_settled and not (status.failures or status.messages.due or status.messages.timers)
 
     def _read(self, name):

@@ -19,7 +19,7 @@ from rayrdma.storage.journal import Moved
 from rayrdma.testing.world.clock import START_OF_TIME_NS
 from tests.simulation.actors import BUSY_S, LOGGED_SOURCES, TICKS, Refused, extend
 from tests.simulation.configuration import ENDLESS_LEASE_S, TTL_S, WAITING_LEDGER
-from tests.simulation.history import LOSSES, PROMPT_S, STORAGE_FAILURES, reports_divergence
+from tests.simulation.history import LOSSES, PROMPT_S, SHORTAGES, STORAGE_FAILURES, reports_divergence
 from tests.simulation.recoveries import DIVERGENCE
 
 CAUSED_BY_CLIENTS = "call", "sent", "scheduled", "repeating"
@@ -28,7 +28,7 @@ READS = "read", "stale read"
 TRANSACTIONS = "transaction", "nested call"
 KEEPING_A_VARIABLE = "append_and_wait", "iterate_and_wait", "hash_and_wait"
 CREATIONS = "create", "get or create", "rent"
-LEADER_LOSSES = "kill", "kill_client", "pause", "pause_client", "partition", "stalls", *LOSSES
+LEADER_LOSSES = "kill", "kill_client", "pause", "pause_client", "partition", "stalls", "starve", "crash", *LOSSES
 REPLICA_FAILURES = "full_shared_memory", "add_nodes", *LOSSES
 """The faults that a replica may answer with an error and a restart."""
 FLUSH_SLACK_S = 0.25
@@ -289,9 +289,6 @@ def check_suspended_calls(history):
         require(ends in ([], [resumed], [("gave up",)]), "a suspended call lost a variable", operation, ends, position)
         if operation.kind in (*KEEPING_A_VARIABLE, "spawn"):
             require(bool(ends) == bool(position), "a suspended call or a task never ended", operation, ends)
-        if operation.kind == "spawn" and ends == [("gave up",)]:
-            was_full = history.faults_during(("full_shared_memory",), 0.0, math.inf)
-            require(was_full, "a background task was cancelled without a cause", operation)
         if isinstance(operation.error, rayrdma.CallCancelled) and not may_be_rolled_back(history, operation):
             require(ends != [resumed], "a suspended call continued after its cancellation", operation)
 
@@ -501,9 +498,7 @@ def check_errors(history):
 
 
 def is_forced_cancellation(history, operation, text, is_blocker):
-    """Return whether the size limit, ``accept_state`` or an eviction explains the text of a `CallCancelled`."""
-    if "because the state would take" in text:
-        return bool(history.faults_during(("full_shared_memory",), 0.0, operation.end))
+    """Return whether ``accept_state`` or an eviction explains the text of a `CallCancelled`."""
     if "state diverged while the call waited" in text:
         accepts = history.of_kind("accept state")
         return any(each.actors == operation.actors and each.start <= operation.end for each in accepts)
@@ -520,8 +515,6 @@ def _is_explained_by_faults(history, operation):
     deposed = any(operation.client in fault.clients for fault in after("take_over"))
     if deposed and isinstance(error, Moved | ActorDiedError | rayrdma.EnvironmentProblem):
         return True
-    if operation.kind == "pass_gate" and isinstance(error, TimeoutError):
-        return operation.actors[0] in history.closed_gates
     if type(error) is RuntimeError and operation.kind == "take":  # the item's lease has expired, or was never stored
         disturbed = history.disturbed(operation.client, operation.start, operation.end)
         return disturbed or may_be_rolled_back(history, operation)
@@ -537,7 +530,7 @@ def _is_explained_by_faults(history, operation):
         if any(each.start <= operation.end and operation.start <= each.end for each in accepts):
             return True
     if isinstance(error, StateTooLarge):
-        return after("full_shared_memory")
+        return after(*SHORTAGES)
     if isinstance(error, rayrdma.CallCancelled):
         if "stopped polling" in str(error):
             return bool(history.faults_during(LEADER_LOSSES, operation.start - WAITER_RESTART_S, operation.end))
@@ -558,7 +551,7 @@ def _is_explained_by_faults(history, operation):
         return restored and operation.kind not in READS
     if type(error) is rayrdma.EnvironmentProblem and "was being created" in str(error) and after("lose_node"):
         return operation.kind in CREATIONS or history.configuration.stored  # any call may start a restore
-    if operation.kind == "upgrade" and type(error) is rayrdma.EnvironmentProblem and after("kill", *LOSSES):
+    if operation.kind == "upgrade" and type(error) is rayrdma.EnvironmentProblem and after("kill", "crash", *LOSSES):
         return "nothing was upgraded" in str(error) or after(*STORAGE_FAILURES)  # the dry run could not finish
     if isinstance(error, NotRestored) and any("subprocess" in kill.target for kill in after("kill")):
         return True  # the process that replays the stored calls was killed

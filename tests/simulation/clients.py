@@ -22,6 +22,7 @@ from tests.simulation.limits import ARRAY_BYTES, MAX_MEMBER_BYTES, MAX_OUTGROWN_
 from tests.simulation.named_actors import NamedMethods
 from tests.simulation.sequences import CallSequence
 from tests.simulation.step_actors import AsyncSteps, SyncSteps
+from tests.simulation.trouble_actors import Troubles
 
 RETRY_DELAY_S = 0.3
 WITNESS_TIMEOUT_S = 2.0
@@ -137,6 +138,8 @@ class Client:
         mixins = [AsyncSteps if waits else SyncSteps] if self.configuration.has_steps else []
         if waits and self.configuration.has_named_calls:
             mixins.append(NamedMethods)
+        if waits and self.configuration.has_troubles:
+            mixins.append(Troubles)
         return ledger_class(version, waits, self.configuration.has_workflows, mixins)
 
     def new_ledger(self, **options):

@@ -39,6 +39,9 @@ STORAGE_FAULTS = {
     "slow_disk": 1,
     "failed_syncs": 1,
 }
+NEIGHBOUR_FAULTS = {"low_memory": 0.2, "starve": 0.15, "absent_head": 0.15}
+TROUBLES = {"failing_workflow": 0.35, "spinning_workflow": 0.2, "hanging_step": 0.35}
+"""The faults that a seed adds to those above, each with its probability. The troubles need async methods."""
 DENSE_WEIGHTS = {"kill": 3, "empty_shared_memory": 2, "take_over": 2, "full_shared_memory": 5, "full_disk": 3}
 """The factors by which `draw_dense` scales `FAULTS`, in favor of the faults that start or hinder a recovery."""
 LIFECYCLE_FEATURES = "join", "slow", "upgrades", "names"
@@ -113,6 +116,11 @@ class Configuration:
         """Whether the cluster has one node throughout the run."""
         return self.nodes == 1 and "add_nodes" not in self.faults
 
+    @property
+    def has_troubles(self):
+        """Whether some workflows of `WAITING_LEDGER` misbehave."""
+        return any(fault in TROUBLES for fault in self.faults)
+
     def waits(self, name):
         """Return whether a ledger has async methods."""
         return name == WAITING_LEDGER and bool(self.max_tail)
@@ -182,6 +190,19 @@ def _with_steps(configuration, rng):
     return replace(configuration, faults=faults, fault_count=configuration.fault_count + 1)
 
 
+def _with_bystander_faults(configuration, rng):
+    """Add the faults that must harm no other work: those of a neighbour, and those of a workflow."""
+    candidates = NEIGHBOUR_FAULTS | (TROUBLES if configuration.max_tail else {})
+    excluded = set()
+    if "join" in configuration.features:  # the workflow would take a client's process with it
+        excluded |= {"failing_workflow", "spinning_workflow"}
+    if configuration.flush_seconds:  # a restore could undo the cancellation
+        excluded |= {"spinning_workflow"}
+    added = [fault for fault, probability in candidates.items() if rng.random() < probability and fault not in excluded]
+    faults = (*configuration.faults, *added)
+    return replace(configuration, faults=faults, fault_count=configuration.fault_count + len(added))
+
+
 def _completed(configuration, rng):
     """Add the choices that are drawn in the same way for dense runs and for others."""
     for add in _with_nondeterminism, _with_async_methods, _with_growth, _with_atomic_ledgers:
@@ -192,7 +213,8 @@ def _completed(configuration, rng):
         has_workflows = configuration.calls_out and rng.random() < 0.8
         configuration = replace(configuration, has_workflows=has_workflows, has_blockers=rng.random() < 0.4)
     configuration = _with_steps(configuration, rng)
-    return replace(configuration, has_named_calls=bool(configuration.max_tail) and rng.random() < 0.6)
+    configuration = replace(configuration, has_named_calls=bool(configuration.max_tail) and rng.random() < 0.6)
+    return _with_bystander_faults(configuration, rng)
 
 
 def draw(seed):

@@ -11,6 +11,8 @@ from tests.simulation.actors import edition_of
 
 LOSSES = "power_loss", "take_over", "lose_node", "empty_shared_memory"
 """The faults after which a stored actor may have to be restored."""
+SHORTAGES = "full_shared_memory", "low_memory"
+"""The faults during which no state can grow."""
 STORAGE_FAILURES = "full_disk", "failed_syncs", "full_shared_memory"
 PROMPT_S = 0.1
 """The virtual time within which a healthy actor responds. The framework's timeouts and retries take longer."""
@@ -112,8 +114,15 @@ class History:
         ledgers: the final entries of each ledger, by name.
         versions: the final version of each ledger's class, by name.
         after_restart: the entries and the version of each ledger, after all processes have been replaced at the end.
-        moved: the ledgers that have left their pool.
-        closed_gates: the ledgers whose background task was cancelled at the size limit, so that their gate stays shut.
+        moved: the ledgers that have left their pool, each with the reason.
+        closed_gates: the ledgers whose background loop has ended, so that their gate stays shut.
+        listed_calls: the calls and tasks of the ledger with async methods at the end, among them the failed ones.
+        misdeeds: each crash or spin of a workflow, and each run of a hanging step.
+        rested_at: when the audit found that nothing was left of those.
+        gauges: the latest value that a manager has exported, by the names of the metric and of the actor.
+        exported_failures: the final value of the metric that counts the failures of the ledger with async methods.
+        incomplete_reports: the last inspection of each spinning workflow that was not reported in every way.
+        waits_for_head: the stack of each request to Ray's head that was made under a replica's lock.
         failed_messages: the latest failures of each ledger's timers and callbacks, as its status describes them.
         failed_tasks: how many of each ledger's background tasks have failed, according to its status.
         challenges: the terms that replicas have started while another one led.
@@ -138,7 +147,14 @@ class History:
     ledgers: dict = field(default_factory=dict)
     versions: dict = field(default_factory=dict)
     after_restart: dict = field(default_factory=dict)
-    moved: list = field(default_factory=list)
+    moved: dict = field(default_factory=dict)
+    listed_calls: list = field(default_factory=list)
+    misdeeds: list = field(default_factory=list)
+    rested_at: float = math.inf
+    gauges: dict = field(default_factory=dict)
+    exported_failures: int = 0
+    incomplete_reports: list = field(default_factory=list)
+    waits_for_head: list = field(default_factory=list)
     failed_messages: dict = field(default_factory=dict)
     failed_tasks: Counter = field(default_factory=Counter)
     challenges: list = field(default_factory=list)
@@ -173,6 +189,10 @@ class History:
 
     def of_kind(self, *kinds):
         return [operation for operation in self.operations if operation.kind in kinds]
+
+    def ongoing(self, call=None):
+        """Return the misdeeds that have not ended: those of one operation, or all."""
+        return [each for each in self.misdeeds if each.end == math.inf and call in (None, each.call)]
 
     def faults_during(self, kinds, start, end):
         """Return the faults of these kinds that overlap a period."""

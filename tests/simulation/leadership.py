@@ -12,9 +12,9 @@ ELECTION_S = 0.02
 """Replicas that start their terms within this time compete in one election."""
 SUSPICION_S = 1.5
 """How long after its end a fault may still get a leader suspected."""
-NETWORK_DISTURBANCES = "kill", "pause", "partition", "reset_connections", "lose_node"
+NETWORK_DISTURBANCES = "kill", "crash", "pause", "partition", "reset_connections", "lose_node"
 """The faults that can separate a leader from memories on other nodes, without touching its process."""
-LASTING_DISTURBANCES = "stalls", "empty_shared_memory", "full_shared_memory"
+LASTING_DISTURBANCES = "stalls", "starve", "empty_shared_memory", "full_shared_memory"
 """The faults that can also harm a leader which was elected after they had begun."""
 
 

@@ -28,6 +28,14 @@ ALWAYS = {
 }
 """The values that every seed uses."""
 
+WITH_TROUBLES = {
+    "status_stuck.STUCK_AFTER_S": 1.0,
+    "step_workers.MAX_ABANDONED_STEPS": 1,
+    "health.HEALTH_CHECK_INTERVAL_S": 2.1,  # within `CRASH_LOOP_WINDOW_S`, a manager never starts its replica
+    "health.IDLE_HEALTH_CHECK_INTERVAL_S": 2.0,
+}
+"""The values of the seeds in which workflows misbehave, so that reports and remedies come soon."""
+
 SHAPE = "shape."
 """The prefix of the entries of `CHOICES` that are fields of each log's `LogShape`."""
 GROUPS = {
@@ -122,6 +130,8 @@ def apply_limits(world, configuration):
     limits = ALWAYS | (ECONOMICAL if configuration.economical else {}) | dict(configuration.limits)
     if "arrays" in configuration.features:
         limits.setdefault("blob.MIN_BLOB_BYTES", ARRAY_BYTES)
+    if configuration.has_troubles:
+        limits |= WITH_TROUBLES
     if configuration.max_tail:
         limits["tail.MAX_TAIL_COMMANDS"] = configuration.max_tail
     fields = {name.removeprefix(SHAPE): limits.pop(name) for name in list(limits) if name.startswith(SHAPE)}

@@ -10,6 +10,7 @@ from ray.exceptions import GetTimeoutError, RayTaskError
 
 import rayrdma
 from rayrdma.replication.coroutines.protocol import ON_REQUEST
+from rayrdma.replication.inspection.calls import BLOCKS_THE_ACTOR
 from rayrdma.replication.inspection.records import CANCELLED, FAILED, FINISHED, WAITING
 from tests.simulation.actors import Refused
 from tests.simulation.checks import heads_of, is_forced_cancellation, may_be_rolled_back, require
@@ -122,8 +123,9 @@ class Repeater(Client):
         seen.record_result(rayrdma.call_result(handle, seen.request.call_id, timeout=timeout))
 
     def list_calls(self, handle, seen, timeout):
-        states = {call.id: call.state for call in rayrdma.list_calls(handle, timeout=timeout)}
-        seen.state = states.get(seen.request.call_id, UNKNOWN)
+        calls = rayrdma.list_calls(handle, timeout=timeout)
+        if all(call.awaits != BLOCKS_THE_ACTOR for call in calls):  # a blocked leader lists uncommitted calls too
+            seen.state = {call.id: call.state for call in calls}.get(seen.request.call_id, UNKNOWN)
 
     def describe_call(self, handle, seen, timeout):
         seen.state = rayrdma.describe_call(handle, seen.request.call_id, variables=True, timeout=timeout).state

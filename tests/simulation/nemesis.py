@@ -19,6 +19,9 @@ from rayrdma.testing.world.kernel import WaitQueue
 from rayrdma.testing.world.ray_cluster import HEALTH_CHECK_INTERVAL_S
 from tests.simulation.clients import Usurper, Witness
 from tests.simulation.history import Fault
+from tests.simulation.progress import check_stuck_work_is_reported
+from tests.simulation.trouble_actors import CRASH, HANG, HANGING_STEPS, RAISE, SPIN, Trouble
+from tests.simulation.troubles import Bystander, Canceller, Inspector, Saboteur
 from tests.simulation.waiting_clients import Deserter
 
 DURATIONS_S = 0.02, 0.3, 1.5, 4.5
@@ -26,6 +29,8 @@ DURATIONS_S = 0.02, 0.3, 1.5, 4.5
 PAUSES_S = *DURATIONS_S, *[max(DURATIONS_S)] * 3
 """The durations of pauses. A paused process costs no CPU time, so long pauses are drawn more often."""
 CLOCK_JUMPS_S = -3600, -5, 5, 3600
+CPU_WAITS_S = 0.02, 0.25
+"""For how long a starved thread waits for a CPU each time. The second makes a quick method look slow."""
 STARTUP_STEPS = 25
 """A server process counts as starting until it has been scheduled this many times."""
 CUE_TIMEOUT_S = 0.4
@@ -222,11 +227,59 @@ class Nemesis:
             for process in workers:
                 self.kernel.kill(process)
 
+    def failing_workflow(self):
+        self._start_trouble(Trouble(self.random.choice([CRASH, CRASH, RAISE]), self.random.choice(["sleep", "step"])))
+
+    def spinning_workflow(self):
+        """Start a workflow that never yields. An operator learns of it, and cancels it."""
+        self._start_trouble(Trouble(SPIN, self.random.choice(["sleep", "step"])))
+        self.run.finish([self.run.start_client(Inspector)], "inspecting a blocked actor")
+        check_stuck_work_is_reported(self.history)
+        self.run.finish([self.run.start_client(Canceller)], "cancelling a workflow that spins")
+
+    def hanging_step(self):
+        """Start a workflow whose step never returns. The workflow times out, or an operator cancels it."""
+        form = self.random.choice([*HANGING_STEPS])
+        if self.configuration.flush_seconds or self.random.random() < 0.5:  # a restore could undo a cancellation
+            self._start_trouble(Trouble(HANG, form, timeout=self.random.choice([0.0, 0.02, 0.5])))
+        else:
+            self._start_trouble(Trouble(HANG, form, relays=self.random.randint(0, 2)))
+            self.run.finish([self.run.start_client(Canceller)], "cancelling a workflow whose step hangs")
+
+    def _start_trouble(self, trouble):
+        self.run.trouble = trouble
+        self._record("trouble", trouble, self.kernel.now)
+        self.run.finish([self.run.start_client(Saboteur)], "starting a workflow")
+
     def pause(self):
         servers = self._pick_servers()
-        # For the clients that use it, a paused tunnel is a partition.
+        self._pause("pause", servers, self._clients_behind(servers))
+
+    def _clients_behind(self, servers):
+        """Return the clients that use a tunnel, if one is among the servers. For them, its delay is a partition."""
         has_tunnel = any(process.name.startswith("tunnel-") for process in servers)
-        self._pause("pause", servers, [client.name for client in self.run.outside_clients() if has_tunnel])
+        return [client.name for client in self.run.outside_clients() if has_tunnel]
+
+    def starve(self):
+        """Let a busy program keep some servers off the CPU. Unlike paused ones, they still count as running."""
+        servers, seconds = self._pick_servers(), self.random.choice(CPU_WAITS_S)
+
+        def set_wait(seconds):
+            for process in servers:
+                process.max_cpu_wait_s = seconds
+
+        begin, repair = partial(set_wait, seconds), partial(set_wait, 0.0)
+        self._for_a_while("starve", servers, begin, repair, partial(self._clients_behind, servers), DURATIONS_S[2:])
+        if any(pool for _, pool in self.configuration.ledgers):
+            self.run.start_client(Bystander)
+
+    def absent_head(self):
+        """Stop Ray's head for a while. A leader often fails over meanwhile, so that the next one needs new workers."""
+        cluster = self.world.ray
+        self._for_a_while("absent_head", "", cluster.stop_head, cluster.restart_head, durations=DURATIONS_S[1:])
+        if self.random.random() < 0.5:
+            self.kill()
+        self.run.prompt.wake_all()
 
     def pause_client(self):
         client = self.random.choice(self.run.working)
@@ -333,6 +386,11 @@ class Nemesis:
     def full_shared_memory(self):
         fill = partial(self.world.host.fill_shared_memory, node := self.random.choice(self.run.nodes))
         self._shortage("full_shared_memory", node, fill)
+
+    def low_memory(self):
+        """Let another program take a node's free memory. No process dies of that, but no state may grow."""
+        fill = partial(self.world.host.fill_memory, node := self.random.choice(self.run.nodes))
+        self._for_a_while("low_memory", node, partial(fill, True), partial(fill, False), durations=DURATIONS_S[2:])
 
     def full_disk(self):
         self._shortage("full_disk", "", partial(setattr, self.world.disk, "full"))

@@ -129,8 +129,6 @@ def _check_call(history, operation, results, seen):
     outcome = history.outcomes[operation.id]
     max_repeats = _max_repeats(history) if operation.value == "task" else 0
     require(len(results) <= 1 + max_repeats, "a ledger's call executed twice", operation)
-    if history.faults_during(("full_shared_memory",), 0.0, math.inf):  # the state may have had no room for the result
-        return
     may_fail = operation.value in (*TASKS, SERVER) and _is_disturbed(history)
     is_right = outcome in results or (may_fail and outcome in LOST_PROCESS_ERRORS)
     require(is_right, "a reference has the wrong outcome", operation, outcome, results)

@@ -16,6 +16,7 @@ from rayrdma.model.errors import UsageError
 from rayrdma.testing.replicas import Replicas
 from rayrdma.testing.world.kernel import WaitQueue
 from rayrdma.testing.world.world import World
+from tests.simulation import patching
 from tests.simulation.auditor import Auditor, RestartAuditor
 from tests.simulation.blob_rules import BlobRules
 from tests.simulation.checks import CHECKS, Violation, check_log, check_restart, require
@@ -23,6 +24,7 @@ from tests.simulation.clients import Caller, Founder, Streamer, Witness
 from tests.simulation.configuration import draw, draw_dense
 from tests.simulation.duplicates import LateDuplicates
 from tests.simulation.firewall import install_firewall
+from tests.simulation.head_requests import forbid_head_requests_under_lock
 from tests.simulation.history import History
 from tests.simulation.leadership import check_leadership, record_challenges
 from tests.simulation.limits import apply_limits
@@ -31,8 +33,10 @@ from tests.simulation.nemesis import Nemesis
 from tests.simulation.outside_calls import Delegator, check_outside_calls, record_early_starts, record_starts
 from tests.simulation.primitive_clients import Holder, Tenant, Worker
 from tests.simulation.prober import Prober
+from tests.simulation.progress import check_dead_tasks_are_reported, check_innocent_work, check_nothing_starts_later
 from tests.simulation.recoveries import count_recoveries
 from tests.simulation.steps import STEP_CHECKS, Stepper, check_step_repeats, record_step_runs
+from tests.simulation.troubles import Bystander, record_troubles
 from tests.simulation.waiting_clients import Waiter
 from tests.simulation.workflows import WORKFLOW_CHECKS, Deployer
 
@@ -41,6 +45,12 @@ RECOVERY_S = 120.0
 MAX_SWITCHES = 1_500_000
 """The limit on thread switches in one run. A run that exceeds it is in a busy loop."""
 POLL_S = 0.25
+STEP_START_S = 0.5
+"""The time within which a new leader starts the pending steps."""
+WORKING_ROLES = (
+    *(Caller, Stepper, Streamer, Witness, Bystander, Tenant, Holder, Worker, Waiter),
+    *(Delegator, Deployer, Repeater),
+)
 RESTART_SHARE = 0.4
 """The share of the runs that end with a restart of all processes."""
 
@@ -75,6 +85,7 @@ class Run:
         replicas: the replicas that are alive, each with its process.
         upgrading: the ledgers that a caller is upgrading.
         named_requests: the first request for each call id.
+        trouble: what the next `Saboteur` starts.
     """
 
     def __init__(self, seed, configuration, world):
@@ -83,7 +94,7 @@ class Run:
         self.nodes, self.clients, self.working = list(self.kernel.nodes), {}, []
         self.activity, self.prompt, self.progress, self.stopping = WaitQueue(), WaitQueue(), WaitQueue(), False
         self.awaited_step = WaitQueue()
-        self.named_requests = []
+        self.named_requests, self.trouble = [], None
         self.created, self.contested, self.expiring, self.upgrading = {}, 0, [], set()
         primitives = [name for feature, name in (("leases", "semaphore"), ("queue", "queue")) if self._has(feature)]
         self.permanent_actors = [*dict(configuration.ledgers), *primitives]
@@ -101,11 +112,15 @@ class Run:
     def execute(self):
         """Run the workload, and raise `Violation` if a guarantee is broken."""
         apply_limits(self.world, self.configuration)
+        if "absent_head" in self.configuration.faults:  # that head returns, as one with Redis does
+            patching.replace(self.world, "head._is_fault_tolerant", lambda: True)
+            self.history.waits_for_head = forbid_head_requests_under_lock(self.world)
         self.history.recoveries = count_recoveries(self.world)
         record_starts(self.world, self.history)
         record_early_starts(self.world, self.history)
         record_challenges(self)
         record_step_runs(self)
+        record_troubles(self)
         self.finish([self.start_client(Founder)], "creating the actors")
         if not self.configuration.verified:  # those calls wait for a follower's next poll
             self.finish([prober := self.start_client(Prober)], "probing the actors")
@@ -130,6 +145,8 @@ class Run:
         self.finish(self.working, "a client")
         self._collect_named_calls()
         self.finish([self.start_client(Auditor)], "the audit")
+        check_innocent_work(self.history)
+        check_dead_tasks_are_reported(self.history)
         check_named_calls(self.history)
         for check in (*WORKFLOW_CHECKS, *CHECKS, check_leadership, check_outside_calls, *STEP_CHECKS):
             check(self.history)
@@ -142,6 +159,9 @@ class Run:
             check_restart(self.history)
             check_step_repeats(self.history)
             check_log(self.history)
+            if self.history.misdeeds:
+                self.sleep(STEP_START_S)
+        check_nothing_starts_later(self.history)
 
     def _collect_named_calls(self):
         if self.configuration.has_named_calls:
@@ -159,7 +179,7 @@ class Run:
         client = role(self, f"{role.__name__.lower()} {len(self.clients)}")
         client.process = self.world.start_client(node or self._random.choice(self.nodes), client.name, client.main)
         self.clients[client.process] = client
-        if role in (Caller, Stepper, Streamer, Witness, Tenant, Holder, Worker, Waiter, Delegator, Deployer, Repeater):
+        if role in WORKING_ROLES:
             self.working.append(client)
         return client
 

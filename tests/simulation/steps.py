@@ -12,7 +12,7 @@ from tests.simulation import patching
 from tests.simulation.actors import Refused
 from tests.simulation.checks import positions, refuses_dropped_inputs, require, surviving_heads
 from tests.simulation.clients import Caller
-from tests.simulation.history import LOSSES, PROMPT_S
+from tests.simulation.history import LOSSES, PROMPT_S, SHORTAGES
 from tests.simulation.leadership import BEGIN_TERM, SUSPICION_S
 from tests.simulation.limits import ARRAY_BYTES, MAX_INPUT_BYTES
 from tests.simulation.step_actors import AWAITED_FORMS, BLOCKING, Work, report_run
@@ -20,8 +20,8 @@ from tests.simulation.step_actors import AWAITED_FORMS, BLOCKING, Work, report_r
 SYNC_KINDS = "append_steps", "send_steps"
 ASYNC_KINDS = "run_steps", "start_steps"
 SIZES = *[0] * 5, 3_000, ARRAY_BYTES, MAX_INPUT_BYTES
-WORKER_LOSSES = "kill_step_worker", "kill", *LOSSES
-SEPARATIONS = "pause", "pause_client", "partition", "stalls", "take_over"
+WORKER_LOSSES = "kill_step_worker", "kill", "crash", *LOSSES
+SEPARATIONS = "pause", "pause_client", "partition", "stalls", "starve", "take_over"
 """The faults during which a leader or its worker can continue without knowing that it has been replaced."""
 
 
@@ -118,7 +118,7 @@ def _answers(history, kind):
 
 def _may_have_been_full(history):
     """Return whether a command may have been refused after it had run, because the state could not grow."""
-    return bool(history.faults_during(("full_shared_memory",), 0.0, math.inf))
+    return bool(history.faults_during(SHORTAGES, 0.0, math.inf))
 
 
 def check_step_answers(history):
@@ -129,8 +129,8 @@ def check_step_answers(history):
         ledger, plan = operation.value
         is_message = operation.kind == "send_steps"
         has_run = bool(began[operation.id]) or operation.heads.get(ledger) in survivors[ledger]
-        # A coroutine may be cancelled between two steps, if it loses its caller or the state cannot grow.
-        may_stop = _may_have_been_full(history) or (operation.kind == "run_steps" and not has_run)
+        # A coroutine may be cancelled between two steps, if it loses its caller.
+        may_stop = operation.kind == "run_steps" and not has_run
         for work in plan:
             answers, replies = stepped[work.call, work.number], confirmed[work.call, work.number]
             evidence = operation, work, *answers, *replies
@@ -155,7 +155,7 @@ def _is_genuine(history, work, answer):
         return work.form == BLOCKING and work.size >= ARRAY_BYTES
     if "its process died 3 times" in answer.outcome:
         return len(history.faults_during(WORKER_LOSSES, history.operations[work.call].start, math.inf)) >= 3
-    return answer.outcome.startswith("StateTooLarge") and _may_have_been_full(history)
+    return False
 
 
 def check_step_repeats(history):

@@ -365,17 +365,12 @@ def test_only_accepting_the_same_actor_explains_a_cancellation_after_a_divergenc
         story.rejected("raised CallCancelled")
 
 
-@pytest.mark.parametrize(("kind", "violation"), [("spawn", "without a cause"), ("hang", "raised CallCancelled")])
-def test_only_full_shared_memory_explains_a_cancellation_at_the_size_limit(kind, violation):
+def test_no_shortage_explains_a_cancellation_at_the_size_limit():
     story = Story()
-    if kind == "spawn":
-        story.write(kind=kind)
-    else:
-        story.add(kind, "a", error=rayrdma.CallCancelled("it was cancelled, because the state would take 9 bytes"))
+    story.add("hang", "a", error=rayrdma.CallCancelled("it was cancelled, because the state would take 9 bytes"))
     story.record("a", "gave up", 0)
-    story.rejected(violation)
     story.faults.append(Fault("full_shared_memory", 0, 15))
-    story.accepted()
+    story.rejected("raised CallCancelled")
 
 
 def test_only_two_kills_during_a_call_explain_its_refusal_as_fatal():

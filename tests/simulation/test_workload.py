@@ -28,7 +28,7 @@ def test_the_dense_draw_has_every_feature_and_fault_on_every_number_of_nodes():
 
 
 def test_every_limit_and_recovery_path_exists():
-    names = [*limits.ALWAYS, *limits.CHOICES, *limits.ECONOMICAL]
+    names = [*limits.ALWAYS, *limits.WITH_TROUBLES, *limits.CHOICES, *limits.ECONOMICAL]
     for name in names:
         if name.startswith(limits.SHAPE):
             assert hasattr(patching.current("limits.POOL_SHAPE"), name.removeprefix(limits.SHAPE))

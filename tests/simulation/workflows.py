@@ -1,6 +1,5 @@
 """The client that upgrades a ledger while its workflows wait, and the checks of rules D4 and D6."""
 
-import math
 import time
 from collections import Counter, defaultdict
 from typing import NamedTuple
@@ -69,11 +68,6 @@ def _steps_by_call(history):
     return steps
 
 
-def _may_have_been_full(history):
-    """Return whether a coroutine may have been cancelled because the state could not grow."""
-    return bool(history.faults_during(("full_shared_memory",), 0.0, math.inf))
-
-
 def check_workflows(history):
     """A workflow takes each of its steps once, and holds its lock alone."""
     steps = _steps_by_call(history)
@@ -82,7 +76,7 @@ def check_workflows(history):
         names = [step.name for step in steps[operation.id]]
         require(len(names) == len({*names}), "a workflow repeated a step", operation, names)
         expected = WORKFLOW_STEPS if operation.kind in WORKFLOWS else ["started", "finished"]
-        if began[operation.id] and not _may_have_been_full(history):
+        if began[operation.id]:
             require(names == expected, "a workflow did not take all its steps", operation, names)
     holders = set()
     for call, name, *_ in _entries(history, "step"):
@@ -130,10 +124,9 @@ def check_refused_upgrades(history):
             continue
         has_old_timer = upgrade.is_edit and "fire" in error
         needs_consent = upgrade.is_edit and history.configuration.has_workflows and not upgrade.lets_finish
-        lacks_task = "_open_periodically" in error and _may_have_been_full(history)
         # Until the repair, the snapshot's tail has a call that each dry run replays differently.
         has_diverged = "converted the state differently" in error and "undeclared" in history.configuration.sources
-        is_founded = has_old_timer or needs_consent or lacks_task or has_diverged or names_a_blocker(error)
+        is_founded = has_old_timer or needs_consent or has_diverged or names_a_blocker(error)
         require(is_founded, "an upgrade was refused without a cause", operation, upgrade)
 
 

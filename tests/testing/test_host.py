@@ -17,6 +17,7 @@ import pytest
 
 from rayrdma.actors.replicated.code.bundle import bundle_class
 from rayrdma.actors.replicated.code.importer import BundleImporter, make_class_loader
+from rayrdma.actors.replicated.determinism.install import installed
 from rayrdma.actors.replicated.node import dialing, log_directory, markers, membership
 from rayrdma.actors.replicated.persistence import pool_replay, storage_config
 from rayrdma.actors.replicated.replica import watchdog
@@ -244,7 +245,7 @@ def test_loading_a_local_class_leaves_the_original_alone():
             return 1
 
     method = Local.method
-    with simulated() as world:
+    with installed(), simulated() as world:  # as in a `World`, because the patches cannot be applied inside one
         code = bundle_class(Local, {}, Local())
         _, loaded = world.run(lambda: make_class_loader(BundleImporter(), code)(b""))
     assert loaded is not Local
