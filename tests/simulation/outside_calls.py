@@ -42,7 +42,7 @@ def record_early_starts(world, history):
     """Add each call that starts too early to the history. A callee would notice only if a fault followed at once."""
     act_on = patching.current(ACT_ON)
 
-    def check_and_act(launcher, due):
+    def check_and_act(launcher, due, **options):
         incarnation = launcher._supervisor.incarnation
         applied = incarnation.replica.state.applied
         if due.is_own_release:
@@ -51,7 +51,7 @@ def record_early_starts(world, history):
                 history.early_starts.append(("committed", due))
             if incarnation.journaler is not None and incarnation.journaler._stored_slot < min(due.slot, applied):
                 history.early_starts.append(("stored", due))
-        return act_on(launcher, due)
+        return act_on(launcher, due, **options)
 
     patching.replace(world, ACT_ON, check_and_act)
 
