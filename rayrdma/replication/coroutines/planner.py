@@ -68,6 +68,7 @@ class Planner:
         self._room_bytes = room_bytes
         self._inherited = [*verdicts]  # those that this term has yet to execute
         self._verdicts: list[Verdict] = []  # the same for those of this term
+        self._is_ending_task = False  # whether the latest tick is for the last of those verdicts
         self._triage = TimerTriage()
         self.holds_until_ns = self.state_needed_ns = 0
         self._polls: dict[int, Poll] = {}
@@ -167,16 +168,23 @@ class Planner:
             return None
 
     def _end_guilty_task(self, scheduler: Scheduler) -> Tick | None:
-        while self._inherited:
-            verdict = self._inherited.pop()
+        """Return the tick for the next verdict. That stays until its tick has run, because a busy log may drop it."""
+        while verdicts := self._inherited or self._verdicts:
+            verdict = verdicts[-1]
             # An earlier leader may have executed the verdict, and the task may be cleaning up.
-            is_open = verdict.is_cleanup or verdict.task not in scheduler.table.aborted
-            if is_open and (tick := ending_tick(scheduler, verdict)) is not None:
+            is_done = bool(self._inherited) and not verdict.is_cleanup and verdict.task in scheduler.table.aborted
+            if not is_done and (tick := ending_tick(scheduler, verdict)) is not None:
+                self._is_ending_task = True
                 return tick
-        while self._verdicts:
-            if (tick := ending_tick(scheduler, self._verdicts.pop())) is not None:
-                return tick
+            verdicts.pop()
+        self._is_ending_task = False
         return None
+
+    def _close_verdict(self) -> None:
+        """Drop the verdict whose tick has just run, if it was such a tick."""
+        if self._is_ending_task:
+            (self._inherited or self._verdicts).pop()
+            self._is_ending_task = False
 
     def _plan(self, scheduler: Scheduler, now_ns: int) -> Tick | None:
         if (tick := self._limit_tail(now_ns)) is not None:
@@ -218,11 +226,13 @@ class Planner:
 
     def on_pass(self, tick: Tick) -> None:
         """Record that the leader has executed one of this planner's ticks."""
+        self._close_verdict()
         self._triage.on_pass(tick)
 
     def on_refusal(self, tick: Tick, refusal: Refusal, time_ns: int) -> None:
         """Record that such a tick was refused and rolled back, for example at the state's size limit."""
         assert self._machine.scheduler is not None
+        self._close_verdict()
         if self._is_deferred:
             self._is_deferred = False
         elif tick.due_ns:
