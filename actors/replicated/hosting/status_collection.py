@@ -16,6 +16,7 @@ from rayrdma.actors.replicated.caller.refs.ray_actors import gateways_of
 from rayrdma.actors.replicated.node.log_directory import LogDirectory
 from rayrdma.actors.replicated.node.port_check import probe_port
 from rayrdma.actors.replicated.node.transport import VERBS
+from rayrdma.actors.replicated.replica.call_settler import SETTLE_JOB
 from rayrdma.actors.replicated.replica.journaler import JOURNAL_JOB
 from rayrdma.actors.replicated.replica.status_stuck import STUCK_JOB
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
@@ -39,6 +40,8 @@ LARGE_STATE_REPLICAS, LARGE_STATE_BYTES = 2, 1 << 26
 """On a single node, only `LARGE_STATE_REPLICAS` replicas hold a state larger than `LARGE_STATE_BYTES`, to save RAM. Ray
 restarts a lost one.
 """
+VITAL_JOBS = JOURNAL_JOB, SETTLE_JOB, STUCK_JOB
+"""While one of these jobs fails, accepted work is not stored or does not continue, so the actor is not healthy."""
 
 
 def collect_status(name: str, spec: ActorSpec, log_directory: LogDirectory, members: str) -> Status:
@@ -79,7 +82,7 @@ def collect_status(name: str, spec: ActorSpec, log_directory: LogDirectory, memb
         and len(reachable_memories) == len(usable_nodes) == len(spec.machines)
         and _has_enough_replicas(spec, replicas, log_directory)
         and not any(replica.has_diverged for replica in replicas)
-        and not any(failure.job in (JOURNAL_JOB, STUCK_JOB) or failure.job.startswith(RDMA_JOB) for failure in failures)
+        and not any(failure.job in VITAL_JOBS or failure.job.startswith(RDMA_JOB) for failure in failures)
     )
     return Status(
         name=name,

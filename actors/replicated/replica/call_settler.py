@@ -41,6 +41,8 @@ from rayrdma.replication.serde.calls import error_in, pack
 from rayrdma.replication.state_machine.outbox_records import OutsideCall
 from rayrdma.steady_clock import monotonic
 
+SETTLE_JOB = "logging the results of calls"
+"""The name under which `Status.failures` lists the results that wait."""
 MAX_SETTLED_CALLS, MAX_SETTLED_BYTES = 256, 1 << 15
 """From how many answers, or what size of them, a command takes no more."""
 SETTLE_TIMEOUT_S, SETTLE_RETRY_S = 5.0, 0.2
@@ -92,7 +94,7 @@ class CallSettler:
         self._sessions: SessionPool | None = None
         self._arrived: deque[CallKey] = deque()
         self._head = HeadQueue(supervisor.spec.origin, "looking up the actors in results")
-        self._job = Job(supervisor.spec.origin, "logging the results of calls", self._run, SETTLE_RETRY_S)
+        self._job = Job(supervisor.spec.origin, SETTLE_JOB, self._run, SETTLE_RETRY_S)
 
     def find(self, key: CallKey) -> OutsideCall | None:
         """Return a call if it is pending in this replica's state."""

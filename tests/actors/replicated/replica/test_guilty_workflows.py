@@ -189,6 +189,7 @@ def test_a_shortage_only_delays_the_answers_of_steps_and_tasks(shortage, rollbac
     shortage.set()
     time.sleep(12)
     assert "cannot be delivered yet, because the state would take" in failures(shop)["logging the results of calls"]
+    assert not shop.status().whole
     assert len(rollbacks) < 40
     shortage.clear()
     assert ray.get(orders, timeout=15) == ["shipped"] * 3
