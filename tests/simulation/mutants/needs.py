@@ -49,6 +49,7 @@ def restores_named_calls(configuration):
 
 NEEDS = {
     "abandoned_call_waits_for_ever": lambda c: has(c, "kill_waiting_client") and not c.stored,
+    "blocked_actor_is_healthy": lambda c: has(c, "spinning_workflow") and not has_losses(c),
     "blocking_read_overtakes_remote_calls": lambda c: has(c, "remote", "references") and not c.dense,
     "call_overtakes_a_waiting_argument": lambda c: has(c, "remote", "references") and not c.dense,
     "cancelled_timer_fires": lambda c: has(c, "timers"),
@@ -85,6 +86,7 @@ NEEDS = {
         has(c, "kill_step_worker") and not has(c, "kill") and not has_losses(c)
     ),
     "s4_step_is_sent_twice": lambda c: c.has_steps and c.max_tail > 0,
+    "s5_abandoned_step_keeps_running": lambda c: has(c, "hanging_step"),
     "snapshot_of_coroutines_is_not_compared": lambda c: c.has_blockers and c.max_tail < 100 and must_replay(c),
     "storage_is_never_synced": lambda c: has(c, "power_loss") and not c.flush_seconds,
     "unloadable_state_is_accepted": lambda c: has(c, "awkward", "kill") and snapshots_often(c),
@@ -97,6 +99,7 @@ NEEDS = {
     "v2_entry_is_written_without_its_blobs": lambda c: has(c, "arrays") and c.nodes > 1,
     "v3_snapshot_is_used_without_its_blobs": lambda c: has(c, "arrays", "kill") and snapshots_often(c),
     "v4_current_snapshot_loses_its_blobs": lambda c: has(c, "arrays") and snapshots_often(c),
+    "w7_limit_cancels_accepted_work": lambda c: has(c, "low_memory") and c.max_tail > 0 and c.is_single_node,
     "watch_ends_at_restore": lambda c: (
         has(c, "watches", "empty_shared_memory") and c.stored and not has(c, "power_loss")
     ),
