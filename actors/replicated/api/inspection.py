@@ -172,11 +172,16 @@ def cancel_call(actor: Handle | str, call_id: str, *, force: bool = False, timeo
     """
     reader = _Reader(actor, timeout)
     try:
-        call = reader.details(call_id, False)
+        return _cancel_through_log(reader, call_id, force, timeout)
     except GetTimeoutError:
         if (blocking := end_blocking_call(reader.name, call_id, force)) is None:
             raise
         return _confirm_failover(reader, call_id, force, is_in_log=bool(blocking.marker.task), timeout=timeout)
+
+
+def _cancel_through_log(reader: _Reader, call_id: str, force: bool, timeout: float) -> CallInfo:
+    """Cancel a call of an actor that responds."""
+    call = reader.details(call_id, False)
     if call.ended is not None or (call.state == CANCELLING and not force):
         return call
     try:

@@ -148,7 +148,7 @@ def running_method(thread: Thread) -> FrameType | None:
     for ident in sorted(frames, key=lambda ident: ident != thread.ident):
         stack = list(walk_stack(frames[ident]))
         # A thread that is installing a snapshot is only catching up, so do not report it as a slow method.
-        if any(frame.f_code is ReplicaState.install.__code__ for frame, _ in stack):
+        if any(frame.f_code is unwrap(ReplicaState.install).__code__ for frame, _ in stack):
             continue
         for (frame, _), (caller, _) in pairwise(stack):
             if caller.f_code in runners and not _is_replication_code(frame):

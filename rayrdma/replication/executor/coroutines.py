@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.entries import Command, MemorySet, Outcome
-from rayrdma.replication.consensus.interface import CALL_RESULTS, SETTLE, TICK, Call, Moment, StateTooLarge
+from rayrdma.replication.consensus.interface import CALL_RESULTS, SETTLE, SHOW_CALLS, TICK, Call, Moment, StateTooLarge
 from rayrdma.replication.consensus.sessions import OWN_SESSION, POSITIONS_PER_SLOT
 from rayrdma.replication.coroutines.back_pressure import BackPressure
 from rayrdma.replication.coroutines.blame import StepMarker
@@ -229,6 +229,10 @@ class CoroutineExecutor(StandAloneExecutor):
                 return pack_exception(error)
             return self.planner.respond(arguments)
         return StandAloneExecutor.read(self, method, arguments)
+
+    def reads_anywhere(self, method: str) -> bool:
+        # A follower would list a task that blocks the leader as one that still waits.
+        return method != SHOW_CALLS
 
     def touched(self) -> Callable[[str], bool]:
         before = self._finished
