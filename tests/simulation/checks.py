@@ -12,6 +12,7 @@ from collections import Counter, defaultdict
 from ray.exceptions import ActorDiedError
 
 import rayrdma
+from rayrdma.actors.replicated.caller.refs.pooled_ref import MoveFailed
 from rayrdma.actors.replicated.spec.actor_spec import NotRestored, OwnedElsewhere
 from rayrdma.replication.consensus.interface import StateTooLarge
 from rayrdma.replication.coroutines.protocol import StateNotCopyable
@@ -532,8 +533,8 @@ def _is_explained_by_faults(history, operation):
     if "no longer keeps its result" in str(error):
         # The result cache keeps a ring's worth of slots, which a small ring passes while a result awaits verification.
         return history.configuration.verified and "shape.ring" in dict(history.configuration.limits)
-    if isinstance(error, StateTooLarge):
-        return after(*SHORTAGES)
+    if isinstance(error, StateTooLarge | MoveFailed) and after(*SHORTAGES):
+        return True
     if isinstance(error, rayrdma.CallCancelled):
         if "stopped polling" in str(error):
             return bool(history.faults_during(LEADER_LOSSES, operation.start - WAITER_RESTART_S, operation.end))
