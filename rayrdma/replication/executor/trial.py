@@ -48,6 +48,7 @@ def reproduces(actor: ActorMachine, call: Call, copy: ActorMachine, expected: St
             reorder(each, original)
     copy.execution = actor.execution
     copy.identity = actor.identity
+    copy.actor_id = actor.actor_id  # the copy must be refused whatever a pooled actor is refused
     with actor.execution.replaying():
         copy.call(*call)
         if actor.execution.input_difference(call[2].inputs):

@@ -187,6 +187,18 @@ def test_a_pool_refuses_steps(cluster, runs):
     assert not runs
 
 
+class Recording:
+    def record(self):
+        self.noted = note(1)
+
+
+def test_a_pool_does_not_take_a_refused_step_for_nondeterminism(cluster, runs):
+    actor = rayrdma.replicated(Recording).options(pool="shared").remote()
+    with pytest.raises(UsageError, match="create the actor without pool="):
+        actor.record()
+    assert not actor.status().nondeterministic
+
+
 def numbers():
     yield 1
 
