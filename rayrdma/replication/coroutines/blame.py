@@ -76,7 +76,9 @@ def ending_tick(scheduler: Scheduler, verdict: Verdict) -> Tick | None:
         named = task_with_id(scheduler, verdict.cancelled_id)
         if named is None or named is task:
             return Tick(cancel_id=scheduler.id_of(task))
-        ended.append(named)  # the operator has named the call, which may not even await this task
+        # The operator has named the call, which may not even await this task. If it does, an error from the task would
+        # turn the call's cancellation into a failure.
+        return Tick(abort=[task.number, named.number], reason=verdict.reason)
     # Whoever awaits a guarded task gets the reason as an error. A task group would ignore a plain cancellation.
     guarded = [each.number for each in ended if not isinstance(each.origin, CallOrigin)]
     return Tick(abort=[each.number for each in ended], guarded=guarded, force=verdict.is_cleanup, reason=verdict.reason)

@@ -12,6 +12,7 @@ import ray
 
 import rayrdma
 from rayrdma.actors.replicated.node import markers
+from rayrdma.actors.replicated.replica import clock as simulated
 from rayrdma.actors.replicated.replica.supervisor import DELAYS_JOB
 from rayrdma.actors.replicated.spec import limits
 from rayrdma.replication.consensus.interface import StateTooLarge
@@ -96,7 +97,7 @@ class Shop:
         elif fault == "crash":
             os._exit(1)
         while fault == "spin":
-            time.sleep(0.05)
+            simulated.time.sleep(0.05)  # a replay skips `time.sleep`, so it would never yield to the simulator
 
     def open(self):
         self.opened.set()
@@ -181,10 +182,10 @@ def test_a_shortage_that_passes_only_delays_accepted_work(shortage, wait):
 
 @pytest.mark.sampled
 @pytest.mark.parametrize("wait", ["slow step", "task"])
-def test_a_shortage_only_delays_the_answers_of_steps_and_tasks(shortage, rollbacks, wait):
+def test_a_shortage_only_delays_the_answers_of_steps_and_tasks(all_checked, shortage, rollbacks, wait):
     shop = create()
     rayrdma.cancel_call(shop, "@task-1")
-    orders = [place(shop, order, wait=wait) for order in range(3)]
+    orders = [place(shop, order, "grow", wait) for order in range(3)]
     time.sleep(0.5)
     shortage.set()
     time.sleep(12)
