@@ -530,9 +530,6 @@ def _is_explained_by_faults(history, operation):
         accepts = history.of_kind("accept replay")
         if any(each.start <= operation.end and operation.start <= each.end for each in accepts):
             return True
-    if "no longer keeps its result" in str(error):
-        # The result cache keeps a ring's worth of slots, which a small ring passes while a result awaits verification.
-        return history.configuration.verified and "shape.ring" in dict(history.configuration.limits)
     if isinstance(error, StateTooLarge | MoveFailed) and after(*SHORTAGES):
         return True
     if isinstance(error, rayrdma.CallCancelled):

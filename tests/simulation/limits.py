@@ -36,6 +36,7 @@ WITH_TROUBLES = {
 }
 """The values of the seeds in which workflows misbehave, so that reports and remedies come soon."""
 
+RETENTION = "sessions.MIN_RESULT_RETENTION_INTERVALS"
 SHAPE = "shape."
 """The prefix of the entries of `CHOICES` that are fields of each log's `LogShape`."""
 GROUPS = {
@@ -135,6 +136,9 @@ def apply_limits(world, configuration):
     if configuration.max_tail:
         limits["tail.MAX_TAIL_COMMANDS"] = configuration.max_tail
     fields = {name.removeprefix(SHAPE): limits.pop(name) for name in list(limits) if name.startswith(SHAPE)}
+    if "ring" in fields:  # results are cached for a ring's worth of slots, and a retry that comes later fails
+        intervals = patching.current(RETENTION)
+        limits[RETENTION] = intervals * patching.current("limits.POOL_SHAPE").ring // fields["ring"]
     shape_for = patching.current("limits.shape_for")
     limits["limits.shape_for"] = lambda state_bytes: msgspec.structs.replace(shape_for(state_bytes), **fields)
     limits["limits.POOL_SHAPE"] = msgspec.structs.replace(patching.current("limits.POOL_SHAPE"), **fields)
