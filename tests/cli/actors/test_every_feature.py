@@ -19,7 +19,7 @@ from tests.cli.actors.workshop import BLOB, Shelf, Worker, Workshop, edition
 from tests.cli.command import Command
 
 COVERED = {
-    *("status", "calls", "cancel", "show", "stop", "resume"),
+    *("status", "calls", "cancel", "forget", "show", "stop", "resume"),
     *("ls", "backup", "restore", "accept-replay", "drop-coroutines"),
 }
 SERVERS = {"ui"}
@@ -140,6 +140,7 @@ def test_every_command_works_with_every_feature(run, on_ray, tmp_path):
     task = rayrdma.list_calls("workshop")[0]
     assert "self = " in run("calls", "workshop", task.id, "--variables").output
     assert "is cancelled" in run("cancel", "workshop", task.id).output
+    assert "forgot 0 calls" in run("forget", "workshop", "--older-than", 0).output
     assert "its data remain" in run("stop", "workshop").output
     run("stop", "copy", "--delete")
     assert names_in(run("ls", "--json")) == NAMES
