@@ -100,6 +100,7 @@ def test_a_ray_client_imports_the_module(on_ray, tmp_path):
         assert hits.add() == 1
         assert hits.ask_workers() == [1, 1]
         ray.get(ray.remote(num_cpus=0)(lambda: rayrdma.stop_actor(hits)).remote())
+        hits.status()  # a read restores the actor; a write so soon after the last one would have an unknown outcome
         assert hits.add() == 2
         hits.stop()
     """
