@@ -10,6 +10,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import itertools
+import multiprocessing
 import os
 import secrets
 import shutil
@@ -20,7 +21,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from importlib import import_module
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -96,7 +97,7 @@ class Load:
             finally:
                 stop.set()
 
-        actions = (self._order, ORDER_INTERVAL_S), (self._run_caller, CALLER_INTERVAL_S), (self._kill, KILL_INTERVAL_S)
+        actions = (self.order, ORDER_INTERVAL_S), (self._run_caller, CALLER_INTERVAL_S), (self._kill, KILL_INTERVAL_S)
         with ThreadPoolExecutor(len(actions)) as executor:
             running = [executor.submit(repeat, *each) for each in actions]
             try:
@@ -106,7 +107,7 @@ class Load:
         for each in running:
             each.result()
 
-    def _order(self) -> None:
+    def order(self) -> None:
         number = next(self._numbers)
         order_id = f"order-{number}"
         self._shop.place.options(timeout=TIMEOUT_S)(order_id, self._cart)
@@ -143,6 +144,7 @@ def healthy_status(shop: rayrdma.Handle) -> Any:
 
 def measure(shop: rayrdma.Handle, load: Load, mark: str) -> Reading:
     """Let the orders finish, and return each gauge's lowest value, which leaves out forks and closing connections."""
+    load.order()  # a new leader starts its step worker only for its first payment
     wait_for(lambda: "_fulfil" not in healthy_status(shop).tasks.background, "the orders to finish", TIMEOUT_S)
     samples = []
     for _ in range(SAMPLES):
@@ -183,7 +185,6 @@ def running_shop(folder: Path, mark: str) -> Iterator[rayrdma.Handle]:
     """Run the payment service, a Ray whose processes have a mark, and the shop."""
     port = free_port()
     os.environ.update(
-        heads.authenticate(folder),
         PYTHONPATH=str(EXAMPLE),
         RAYRDMA_STORAGE_PATH=str(folder / "actors"),
         SHOP_PROVIDERS_DIR=str(folder / "providers"),
@@ -219,7 +220,10 @@ def main() -> None:
     mark = secrets.token_hex(4)
     folder = Path(tempfile.mkdtemp(prefix=f"rr-{mark}-", dir="/tmp"))  # `tests.actors.leftovers` looks for this name
     print(f"a failed run leaves its logs and records in {folder}", flush=True)
-    if problems := soak(folder, mark, minutes):
+    os.environ.update(heads.authenticate(folder))  # Ray reads this when it is imported, so the driver is a new process
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as driver:
+        problems = driver.submit(soak, folder, mark, minutes).result()
+    if problems:
         sys.exit("\n".join(problems))
     print("no gauge grew too much, and every acknowledged order was shipped")
     shutil.rmtree(folder)
