@@ -18,6 +18,8 @@ from rayrdma.model.errors import UsageError
 from rayrdma.process_state import per_process
 from rayrdma.replication.serde import collector
 
+FORK_REMEDY = "start the process with the 'spawn' method, or gunicorn without --preload"
+
 
 class Forkable(Protocol):
     """A Python object that holds per-process state."""
@@ -58,8 +60,8 @@ class ForkHooks:
         """
         if self.parent_had_ray:
             raise UsageError(
-                "Ray does not work in a forked process; call the method without .remote, "
-                "or start the process with the 'spawn' method"
+                "Ray does not work in a forked process, which can only make direct calls (without .remote) to an actor "
+                f"that has not moved or restarted; {FORK_REMEDY}"
             )
 
     def _after_fork_in_child(self) -> None:

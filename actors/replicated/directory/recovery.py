@@ -27,6 +27,7 @@ from rayrdma.actors.replicated.caller.lost_actors import (
 from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
 from rayrdma.actors.replicated.caller.refs.endpoints import close_sessions_of_stopped_actors
 from rayrdma.actors.replicated.caller.refs.pooled_ref import pool_of
+from rayrdma.actors.replicated.common.fork_hooks import FORK_REMEDY, forks
 from rayrdma.actors.replicated.directory.create import leave_pool_for_modules
 from rayrdma.actors.replicated.directory.lookup import find_or_restore, find_receiver, receiver_of
 from rayrdma.actors.replicated.directory.pool_registry import refresh_cached_pool
@@ -117,6 +118,10 @@ def _require_ray(ref: ActorRef, error: Exception) -> None:
     if not can_restore(ref):
         if isinstance(error, MajorityLost):
             raise error
+        if forks.parent_had_ray:
+            raise ActorLost(
+                f"{ref.name!r} was stopped or lost, and a forked process cannot find it again; {FORK_REMEDY}"
+            )
         raise ActorLost(
             f"{ref.name!r} was stopped, or its Ray has ended; only a process connected to Ray can restore it"
         )

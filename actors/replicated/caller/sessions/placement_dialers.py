@@ -18,7 +18,7 @@ from rayrdma.actors.ray_support.nodes import actors_of, connection
 from rayrdma.actors.ray_support.ray_private import actor_entry, is_worker_exiting
 from rayrdma.actors.ray_support.spread_record import has_spread
 from rayrdma.actors.replicated.caller.sessions.tunnel_caller import TunnelCaller
-from rayrdma.actors.replicated.common.fork_hooks import forks
+from rayrdma.actors.replicated.common.fork_hooks import FORK_REMEDY, forks
 from rayrdma.actors.replicated.node.dialing import Connection, Dialer, LocalDialer, share_of
 from rayrdma.actors.replicated.node.errors import ActorStopped, DirectoryGone, MajorityLost
 from rayrdma.actors.replicated.node.log_directory import LogDirectory
@@ -127,9 +127,8 @@ class RemoteDialer:
         """Raise ActorStopped if every known node refuses connections. A node that is only silent may return."""
         errors = (probe_address(share.address, REFUSAL_TIMEOUT_S) for share in self._shares)
         if all(isinstance(error, ConnectionRefusedError) for error in errors):
-            raise ActorStopped(
-                "the actor was stopped, or has a new address, which a forked process cannot look up (use 'spawn')"
-            )
+            why = "the actor was stopped, or has a new address, which a forked process cannot look up"
+            raise ActorStopped(why, FORK_REMEDY)
 
     def _ask(self, position: int) -> tuple[ray.ObjectRef, int, float]:
         call = self._gateways[position].shares.remote(self._instance_id)

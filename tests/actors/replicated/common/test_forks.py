@@ -10,13 +10,15 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from functools import partial
+from pathlib import Path
 
 import pytest
 import ray
 
+from rayrdma import stop_actor
 from rayrdma.actors.replicated.api.handle import Handle, get_actor
 from rayrdma.model.cached import cached_property
-from rayrdma.model.errors import UsageError
+from rayrdma.model.errors import RayrdmaError, UsageError
 from tests.actors.object_kills import Tally
 
 pytestmark = [
@@ -104,9 +106,37 @@ def test_ray_itself_does_not_work_in_a_fork(tally: Handle) -> None:
         return told
 
     assert Fork(call).result() == {
-        "Ray does not work in a forked process; call the method without .remote, "
-        "or start the process with the 'spawn' method"
+        "Ray does not work in a forked process, which can only make direct calls (without .remote) to an actor that "
+        "has not moved or restarted; start the process with the 'spawn' method, or gunicorn without --preload"
     }
+
+
+@pytest.mark.slow
+def test_a_fork_that_cannot_follow_a_restore_names_the_remedy(on_ray: str, tmp_path: Path) -> None:
+    """A web server that preloads its application forks workers before a restore, and may fork others after it."""
+    tally = Tally.options(name="preloaded", storage_path=tmp_path).remote()
+    called, restored = (multiprocessing.get_context("fork").Event() for _ in range(2))
+
+    def failure() -> str:
+        with pytest.raises(RayrdmaError) as raised:
+            tally.add("child")
+        return str(raised.value)
+
+    def early_worker() -> str:
+        tally.add("child")
+        called.set()
+        restored.wait()
+        return failure()
+
+    early = Fork(early_worker)
+    called.wait()
+    stop_actor(tally)
+    successor = get_actor("preloaded", storage_path=tmp_path)
+    restored.set()
+    errors = early.result(), Fork(failure).result()
+    assert successor.add("child") == 2
+    successor.stop()
+    assert all(error.endswith("gunicorn without --preload") for error in errors), errors
 
 
 @pytest.mark.slow
