@@ -43,7 +43,10 @@ class Baskets:
 
 
 ray.init(address="auto", logging_level="error")
-shop = rayrdma.get_actor("shop")
+try:
+    shop = rayrdma.get_actor("shop")
+except ValueError as error:
+    raise SystemExit(f"shop: {error}; run `python -m shop deploy` first") from None
 baskets = Baskets.options(name="baskets", get_if_exists=True).remote()
 app = FastAPI(title="Shop")
 

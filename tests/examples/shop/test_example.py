@@ -4,15 +4,32 @@ import sys
 import uuid
 
 import httpx
+import pytest
 
 from rayrdma.laboratory.bench.ports import free_port
-from tests.commands import succeed
+from tests.commands import run, succeed
 from tests.examples.shop.payments import payment_service
-from tests.examples.shop.releases import Release, read_requests
+from tests.examples.shop.releases import EXAMPLE, Release, read_requests
+
+WEB_WORKER = """
+from unittest.mock import patch
+from rayrdma.testing import SimulatedCluster
+
+with SimulatedCluster(), patch("ray.init"):
+    import shop.web
+"""
 
 
 def test_the_shops_tests_pass_on_a_simulated_cluster(tmp_path):
     succeed(sys.executable, "-m", "pytest", "-W", "error", cwd=Release().write(tmp_path))
+
+
+@pytest.mark.slow
+def test_a_web_worker_that_finds_no_shop_names_the_remedy():
+    worker = run(sys.executable, "-B", "-c", WEB_WORKER, cwd=EXAMPLE)
+    assert worker.returncode == 1
+    assert worker.stderr.endswith("; run `python -m shop deploy` first\n")
+    assert worker.stderr.count("\n") == 1
 
 
 def test_the_payment_service_remembers_a_key_across_its_restart(tmp_path):
