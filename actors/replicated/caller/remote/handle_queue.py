@@ -35,7 +35,7 @@ from rayrdma.actors.replicated.caller.sessions.object_arguments import (
 from rayrdma.actors.replicated.common.fork_hooks import forks
 from rayrdma.actors.replicated.common.threads import in_new_thread
 from rayrdma.replication.coroutines.protocol import CallCancelled, CallSuspended
-from rayrdma.replication.coroutines.scheduler import QUEUE_IS_FULL, TOO_MANY_CALLS
+from rayrdma.replication.coroutines.scheduler import TOO_MANY_CALLS
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.serde.calls import may_have_raised, raised_in
 from rayrdma.replication.serde.values import dump, load
@@ -222,9 +222,8 @@ class HandleQueue:
         except CallCancelled as error:
             if not error.is_over_limit:
                 return
-            reason = QUEUE_IS_FULL if QUEUE_IS_FULL in str(error) else TOO_MANY_CALLS
         unsent = [call for call in self.unanswered.copy() if call.method == cancelled.method and not call.is_sent]
-        refusal = CallCancelled(f"a call of {cancelled.method} was not executed, because {reason}")
+        refusal = CallCancelled(f"a call of {cancelled.method} was not executed, because {TOO_MANY_CALLS}")
         for call in unsent:
             call.is_seen = True  # one warning replaces a report for each call that nobody waits for
             self._fail(call, refusal)
@@ -234,7 +233,7 @@ class HandleQueue:
                 len(unsent),
                 cancelled.method,
                 cancelled.ref.name,
-                reason,
+                TOO_MANY_CALLS,
             )
 
     async def _resolve_arguments(self, call: DirectCall) -> None:

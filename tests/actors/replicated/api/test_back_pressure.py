@@ -76,7 +76,7 @@ def test_a_queue_that_stands_still_refuses_what_exceeds_its_limit():
     workers = create(is_open=False)
     calls = [workers.work.remote(number) for number in range(100)]
     for call in calls[45:]:
-        with pytest.raises(rayrdma.CallCancelled, match="already queued for max_concurrency; keep fewer in flight"):
+        with pytest.raises(rayrdma.CallCancelled, match="keep fewer in flight"):
             ray.get(call)
     workers.open()
     assert ray.get(calls[:45]) == workers.order() == [*range(45)]
