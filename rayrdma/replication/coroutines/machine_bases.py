@@ -67,7 +67,7 @@ class BaseLayer(CommandLayer):
         if self.tail.pending is not None:
             self._collect_base(self.tail.pending)
         is_promising = scheduler.loop.is_idle or self._has_drained()
-        if self.tail.is_base_due(is_promising) and not self._begin_base(is_promising):
+        if self.tail.is_base_due(is_promising, len(scheduler.loop.tasks)) and not self._begin_base(is_promising):
             self._try_rebase()
         if self._base is None:
             try:

@@ -21,6 +21,12 @@ Every replica takes its own bases, and this size of small objects takes about a 
 """
 CHECK_COST_FACTOR = 8
 """By what factor a base with coroutines is rarer, because it must be loaded and compared."""
+QUIET_INTERVAL_SHARE = 7 / 8
+"""From this share of that interval on, a base is tried as soon as the loop has no more tasks than the last one had.
+
+Most commands belong to some workflow that blocks a base. An attempt at an arbitrary command would thus mostly fail,
+and a background loop keeps the actor from ever being idle.
+"""
 
 
 class Tail(History[Call]):
@@ -42,6 +48,8 @@ class Tail(History[Call]):
         self._idle_interval = min(half, max(MIN_COMMANDS_PER_BASE, state_bytes // STATE_BYTES_PER_COMMAND))
         self._interval = min(half, CHECK_COST_FACTOR * max(self._idle_interval, 4 * roots))
         self._idle_due, self._due = float(self._idle_interval), float(self._interval)
+        self._roots = roots
+        self._quiet_due = QUIET_INTERVAL_SHARE * self._interval
 
     def append(self, command: Call, steps: int) -> None:
         """Add a command that has been executed, and has run this many steps of tasks."""
@@ -66,15 +74,23 @@ class Tail(History[Call]):
         super().inherit(previous)
         self.length = self.weight
 
-    def is_base_due(self, is_promising: bool) -> bool:
-        """Return whether to try a new base now, given whether it is likely to be valid, as that of an idle loop is."""
+    def is_base_due(self, is_promising: bool, tasks: int) -> bool:
+        """Return whether to try a new base now.
+
+        Args:
+            is_promising: whether it is likely to be valid, as that of an idle loop is.
+            tasks: how many tasks the loop has.
+        """
         if self.pending is not None:  # such a chance may not come again, so it replaces a doubtful attempt
             return is_promising and not self._is_pending_promising
+        if tasks <= self._roots and self.length >= self._quiet_due:
+            return True
         return self.length >= (self._idle_due if is_promising else self._due)
 
     def postpone(self) -> None:
         """Record that a new base was not valid. One is still taken as soon as the loop is idle."""
         self._due = self.length + self._interval
+        self._quiet_due = self.length + QUIET_INTERVAL_SHARE * self._interval
         # A background attempt from before the limit has not tried the frames.
         if self.length - (0 if self.pending is None else self.weight) < MAX_TAIL_COMMANDS:
             self._due = min(self._due, MAX_TAIL_COMMANDS)

@@ -1,11 +1,12 @@
 """Rule W3: a replica that is restored at random points behaves like one that never is."""
 
+import asyncio
 import random
 import sys
 
 import pytest
 
-from rayrdma.replication.coroutines import comparison
+from rayrdma.replication.coroutines import comparison, tail
 from rayrdma.replication.coroutines.frames import contents, liveness
 from rayrdma.replication.coroutines.frames.liveness import is_live
 from rayrdma.replication.coroutines.protocol import CallSuspended
@@ -129,3 +130,37 @@ def test_only_a_variable_that_is_never_read_again_is_ignored(function):
     else:
         assert ("found" in contents.frame_content(coroutine)) == (function is not keeps_nothing)
     coroutine.close()
+
+
+class Orders:
+    """A background loop, and workflows whose progress no restart could reproduce."""
+
+    def __init__(self):
+        self.placed = 0
+        self.reminders = asyncio.create_task(self._remind())
+
+    async def _remind(self):
+        while True:
+            await asyncio.sleep(1e6)
+
+    async def place(self):
+        self.placed += 1
+        await asyncio.sleep(1)
+        await asyncio.sleep(1)
+
+    def touch(self):
+        pass
+
+
+def test_the_tail_stays_short_if_only_a_background_loop_runs_between_workflows(monkeypatch):
+    monkeypatch.setattr(tail, "MIN_COMMANDS_PER_BASE", 40)
+    actor, longest = Driven(Orders), 0
+    actor.call("touch")
+    for _ in range(40):
+        actor.start("place")
+        for _ in range(29):
+            actor.call("touch")
+        actor.sleep(2)
+        longest = max(longest, len(actor.machine.tail.commands))
+    actor.machine.close()
+    assert longest <= 40 * tail.CHECK_COST_FACTOR
