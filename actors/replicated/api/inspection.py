@@ -22,6 +22,7 @@ from rayrdma.actors.replicated.directory.pool_registry import describe_running_a
 from rayrdma.actors.replicated.directory.ray_proxy import withdraw_proxy
 from rayrdma.actors.replicated.hosting.status_collection import collect_blocked_calls
 from rayrdma.actors.replicated.outside.step_context import forbid_own_actor
+from rayrdma.actors.replicated.replica.blocked_leader import RunningCall
 from rayrdma.actors.replicated.spec.names import full_name
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import SHOW_CALLS, SHOW_STATE, TICK
@@ -157,7 +158,9 @@ def cancel_call(actor: Handle | str, call_id: str, *, force: bool = False, timeo
     The coroutine gets ``asyncio.CancelledError``, so its ``finally`` blocks run. Its earlier changes remain.
 
     If the call blocks the actor for all of ``timeout``, the leader is killed, and the next one cancels the call at its
-    latest ``await``. A blocking call that has not awaited anything is refused. Its method's name can serve as its id.
+    latest ``await``. That includes a task which the call has started and which is the one that blocks, even if it is
+    shielded. A blocking call that has not awaited anything is refused. Its method's name can serve as its id. A
+    ``@rayrdma.read`` method cannot be ended in this way.
 
     Args:
         actor: the actor's handle, or the name of a running actor.
@@ -176,7 +179,7 @@ def cancel_call(actor: Handle | str, call_id: str, *, force: bool = False, timeo
     except GetTimeoutError:
         if (blocking := end_blocking_call(reader.name, call_id, force)) is None:
             raise
-        return _confirm_failover(reader, call_id, force, is_in_log=bool(blocking.marker.task), timeout=timeout)
+        return _confirm_failover(reader, call_id, force, blocking, timeout)
 
 
 def _cancel_through_log(reader: _Reader, call_id: str, force: bool, timeout: float) -> CallInfo:
@@ -191,17 +194,17 @@ def _cancel_through_log(reader: _Reader, call_id: str, force: bool, timeout: flo
     return reader.query(CallInfo, "details", call.id, False) or replace(call, state=state or "finished")
 
 
-def _confirm_failover(reader: _Reader, call_id: str, force: bool, is_in_log: bool, timeout: float) -> CallInfo:
+def _confirm_failover(reader: _Reader, call_id: str, force: bool, blocking: RunningCall, timeout: float) -> CallInfo:
     """Wait until the next leader has ended a call that blocked the previous one, and return that call."""
     deadline = monotonic() + FAILOVER_TIMEOUT_S
     while monotonic() < deadline:
         try:
-            if is_in_log:  # a read could overtake the cancellation, but no command can
+            if blocking.marker.task:  # a read could overtake the task's cancellation, but no command can
                 reader.router.call(TICK, Tick().args, {}, timeout, False)
             return reader.query(CallInfo, "details", call_id, False) or CallInfo(call_id, CANCELLED, "")
         except GetTimeoutError:
             # The next leader may still be starting. It may also have run the call again before it had the strike.
-            end_blocking_call(reader.name, call_id, force)
+            end_blocking_call(reader.name, call_id, force, blocking)
     raise GetTimeoutError(f"{reader.name!r} has not confirmed the cancellation; check with rayrdma calls")
 
 

@@ -21,9 +21,11 @@ BLOCKED_AFTER_S = 0.5
 """How long a leader must stay in one step before it counts as blocked, and not just busy."""
 
 
-def end_blocking_call(name: str, call_id: str, force: bool) -> RunningCall | None:
+def end_blocking_call(name: str, call_id: str, force: bool, earlier: RunningCall | None = None) -> RunningCall | None:
     """Start a failover if the call with this id blocks an actor, and return that call. Return None if none does.
 
+    Args:
+        earlier: what an earlier attempt has returned. A method's name also fits its later calls, which must be spared.
     Raises:
         GetTimeoutError: another call blocks the actor.
         UsageError: the call must not be ended in this way.
@@ -32,13 +34,15 @@ def end_blocking_call(name: str, call_id: str, force: bool) -> RunningCall | Non
         return None
     # Only a memory actor can inform the other nodes, and only an actor on several nodes has those.
     hosts = [*(actors_of(name, r"/memory-\d+") or gateways_of(name)).values()]
-    earlier = _running_calls(hosts)
+    before = _running_calls(hosts)
     time.sleep(BLOCKED_AFTER_S)
-    blocked = {call: host for call, host in _running_calls(hosts).items() if call in earlier and call.ids}
+    blocked = {call: host for call, host in _running_calls(hosts).items() if call in before and call.ids}
     if not blocked:
         return None
     call = next((each for each in blocked if call_id in each.ids), next(iter(blocked)))
     _check_request(name, call, call_id, force)
+    if earlier is not None and call.work != earlier.work:
+        return None
     with contextlib.suppress(RayActorError, GetTimeoutError):  # the host may be the process that it kills
         ray.get(blocked[call].end_running_call.remote(call, call_id), timeout=QUERY_TIMEOUT_S)
     return call

@@ -36,6 +36,11 @@ class RunningCall(NamedTuple):
     marker: CallMarker
 
     @property
+    def work(self) -> int | tuple[bytes, int]:
+        """The task's number, or else the method and the checksum of its arguments. Every leader has the same."""
+        return self.marker.task or (self.marker.method, self.marker.checksum)
+
+    @property
     def ids(self) -> list[str]:
         """The ids by which an operator can end it, the preferred one first. Empty if it cannot be ended."""
         marker = self.marker

@@ -99,6 +99,11 @@ class Shop:
         while fault == "spin":
             simulated.time.sleep(0.05)  # a replay skips `time.sleep`, so it would never yield to the simulator
 
+    def compute(self, order):
+        for _ in range(50):
+            simulated.time.sleep(0.1)
+        return order
+
     def open(self):
         self.opened.set()
 
@@ -364,6 +369,17 @@ def test_a_call_that_spins_before_it_is_in_the_log_is_refused(world, call_id):
     with pytest.raises(rayrdma.UsageError, match="changed nothing, because it blocked the actor until rayrdma cancel"):
         blocked.result(10)
     assert_loop_runs(shop)
+
+
+@pytest.mark.slow
+def test_cancel_by_name_spares_the_later_calls_of_that_method(deaths):
+    shop = create()
+    first, *later = (shop.compute.remote(order) for order in range(3))
+    time.sleep(1)
+    assert cancel(shop, "compute") == "cancelled"
+    with pytest.raises(rayrdma.UsageError, match="until rayrdma cancel"):
+        ray.get(first)
+    assert (ray.get(later), len(deaths)) == ([1, 2], 1)
 
 
 @pytest.mark.slow
