@@ -33,13 +33,14 @@ from rayrdma.actors.replicated.caller.refs.pooled_ref import MoveFailed, require
 from rayrdma.actors.replicated.code.class_inspection import Returns, check_method_options
 from rayrdma.actors.replicated.code.importer import hosted_actors
 from rayrdma.actors.replicated.code.ray_guard import SkippedCall
-from rayrdma.actors.replicated.code.shipped_modules import imports_for_actor
+from rayrdma.actors.replicated.code.shipped_modules import absent_actors, imports_for_actor, running_imports
 from rayrdma.actors.replicated.directory.history import protect_history
 from rayrdma.actors.replicated.directory.lookup import NamedActor, find_or_restore, receiver_of, stop_stand_alone_copy
 from rayrdma.actors.replicated.directory.ray_proxy import hook_ray_kill, publish_proxy, withdraw_proxy
 from rayrdma.actors.replicated.directory.recovery import router_for
 from rayrdma.actors.replicated.node.shared_credentials import hide_credentials, share_credentials
 from rayrdma.actors.replicated.outside.calls import add_call
+from rayrdma.actors.replicated.outside.context import outside_method
 from rayrdma.actors.replicated.outside.step_context import forbid_own_actor
 from rayrdma.actors.replicated.persistence.pool_replay import POOL_NAME_PREFIX
 from rayrdma.actors.replicated.services.destinations import NAMED_BY_HANDLE
@@ -311,6 +312,9 @@ class DeferredHandle(Handle):
 
     @property
     def _origin(self) -> str:  # type: ignore[override]
+        # Hashes and comparisons need the id. A method may wait for it, unless its own process would have to respond.
+        if in_replicated_method() and not any(map(self._needs_host, hosted_actors())):
+            return outside_method(self._real_handle)._origin
         return self._real_handle()._origin
 
     @property
@@ -325,7 +329,7 @@ class DeferredHandle(Handle):
         """Return whether this thread is importing a module that the actor's replicas cannot start without."""
         if not imports_for_actor():
             return False
-        return _is_importing(self._module) or any(map(self._needs_host, hosted_actors()))
+        return is_importing(self._module) or any(map(self._needs_host, hosted_actors()))
 
     def _needs_host(self, host: str) -> bool:
         """Return whether a lookup of this actor would wait for the actor or the pool of a full name."""
@@ -361,10 +365,10 @@ def must_defer(module: str = "") -> bool:
     No actor waits for the imports of a task's or a step's worker. A worker therefore defers only the actors of the
     module itself, which the program's import has created.
     """
-    return bool(imports_for_actor() and hosted_actors()) or _is_importing(module)
+    return bool(imports_for_actor() and hosted_actors()) or is_importing(module)
 
 
-def _is_importing(module: str) -> bool:
+def is_importing(module: str) -> bool:
     """Return whether this thread is importing a shipped module, or a package that contains it."""
     return any(f"{module}.".startswith(f"{name}.") for name in imports_for_actor())
 
@@ -577,11 +581,25 @@ def get_actor(
         EnvironmentProblem: the actor exists in storage but cannot be restored.
     """
     check_actor_name(name, namespace)
+    qualified = _name_in_message(name, namespace)
     if must_defer():
+        if qualified in _absent_at_import():
+            raise ValueError(f"there was no replicated actor {name!r} when the program imported this module")
         return DeferredHandle(name, namespace, hide_credentials(storage_path))
     if in_replicated_method():
-        return cast(Handle, NamedActor(_name_in_message(name, namespace)))
-    return _look_up(name, namespace, storage_path, take_over)
+        return cast(Handle, NamedActor(qualified))
+    try:
+        handle = _look_up(name, namespace, storage_path, take_over)
+    except ValueError:
+        _absent_at_import().add(qualified)
+        raise
+    _absent_at_import().discard(qualified)  # the module may have waited for the actor
+    return handle
+
+
+def _absent_at_import() -> set[str]:
+    """Return the `absent_actors` of the module whose top-level code is calling; an empty set if there is none."""
+    return absent_actors(next(running_imports(), None))
 
 
 def _name_in_message(name: str, namespace: str | None) -> str:

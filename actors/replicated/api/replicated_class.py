@@ -21,7 +21,7 @@ from ray.exceptions import RayActorError
 
 from rayrdma.actors.ray_support.nodes import first_nodes
 from rayrdma.actors.replicated.api.generics import T_co
-from rayrdma.actors.replicated.api.handle import DeferredHandle, Handle, must_defer
+from rayrdma.actors.replicated.api.handle import DeferredHandle, Handle, is_importing, must_defer
 from rayrdma.actors.replicated.api.options import (
     check_pool,
     check_ray_keywords,
@@ -257,7 +257,9 @@ class ReplicatedClass(ClassStandIn[T_co]):
                 name belongs to an actor of another class; or the cluster has too few nodes.
             ValueError: the name is taken and ``get_if_exists`` is False, as with Ray actors.
         """
-        if must_defer(module := self._kind.__module__):
+        module = self._kind.__module__
+        # Nothing could find an unnamed actor later, so each import creates one, as in Ray, unless that would recurse.
+        if must_defer(module) if self._name else is_importing(module):
             # The program's own import has taken the name.
             create = partial(self.options(get_if_exists=True)._get_or_create, args, kwargs)
             returns = returns_of(self._kind)

@@ -32,7 +32,7 @@ from rayrdma.actors.replicated.code.captured_values import captured_digest, dump
 from rayrdma.actors.replicated.code.class_inspection import Returns, async_methods_of, returns_of
 from rayrdma.actors.replicated.code.data_files import DataFile, are_replaced, find_data_files, with_history
 from rayrdma.actors.replicated.code.packages import bundled_package, find_spec, is_user_module, package_of
-from rayrdma.actors.replicated.code.shipped_modules import Outdated, Source, is_being_imported
+from rayrdma.actors.replicated.code.shipped_modules import Outdated, Source, absent_actors, is_being_imported
 from rayrdma.linux_constants import CLOCK_BOOTTIME
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE, Record
@@ -57,12 +57,14 @@ class ModuleSource(Record, frozen=True):
         folders: the directories in which a package's submodules are found; None if the module is not a package.
         defers_actors: whether the actors that the module gets at import are deferred (see `imports_for_actor`).
             False if a release has bundled it, because its stored commands must replay with the handles that they had.
+        absent_actors: what the function of that name returns for the module.
     """
 
     text: str
     file: str
     folders: tuple[str, ...] | None
     defers_actors: bool = False
+    absent_actors: tuple[str, ...] = ()
 
 
 @hashed_without("data_files", "removed")
@@ -105,7 +107,7 @@ class ClassCode(Record, frozen=True):
     @property
     def sources(self) -> dict[str, Source]:
         """The bundled modules as `ShippedModules` takes them."""
-        return {name: (each.text, each.file, each.folders, each.defers_actors) for name, each in self.modules.items()}
+        return {name: msgspec.structs.astuple(each) for name, each in self.modules.items()}
 
     @property
     def outdated(self) -> list[Outdated]:
@@ -258,7 +260,8 @@ def _collect_sources(names: list[str], own: str, modules: dict[str, ModuleSource
     """Add to ``modules`` the sources of the user's modules among ``names``, and of those that they import in turn."""
     for name in names:  # the loop appends each module's parent package and imports to the list
         if name not in modules and is_user_module(name, own) and (source := _read_source(name)) is not None:
-            modules[name] = msgspec.structs.replace(source, defers_actors=True)
+            absent = tuple(sorted(absent_actors(getattr(sys.modules.get(name), "__spec__", None))))
+            modules[name] = msgspec.structs.replace(source, defers_actors=True, absent_actors=absent)
             names += [
                 name.rpartition(".")[0],
                 *_imports(_parse_without_docstrings(source.text), name, source.folders is not None),

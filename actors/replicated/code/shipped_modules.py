@@ -9,7 +9,7 @@ This module imports only the standard library, and is pickled by value for worke
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial, wraps
 from hashlib import file_digest
@@ -20,7 +20,7 @@ from pathlib import PurePath
 from types import CodeType, FrameType, FunctionType, ModuleType
 from typing import Any, TypeAlias
 
-Source: TypeAlias = tuple[str, str, Sequence[str] | None, bool]
+Source: TypeAlias = tuple[str, str, Sequence[str] | None, bool, Sequence[str]]
 """The fields of a `ModuleSource`."""
 Outdated: TypeAlias = tuple[str, str, int]
 """A module, the path of a data file that it names, and the checksum of a content that an upgrade has replaced."""
@@ -104,7 +104,7 @@ class ShippedModules:
             raise ModuleNotFoundError(f"an upgrade has removed the module {name!r}", name=name)
         if name not in self.shipped_sources:
             return None
-        text, file, shipped_folders, defers_actors = self.shipped_sources[name]
+        text, file, shipped_folders, defers_actors, absent = self.shipped_sources[name]
         roots: dict[str, str] = {}
         for each in [file] if file else shipped_folders or ():
             roots |= self._find_move(name, each)
@@ -114,7 +114,9 @@ class ShippedModules:
             spec.submodule_search_locations = folders or []
             return spec
         loader = SourceLoader(name, _moved(file, roots), text, file, defers_actors)
-        return spec_from_file_location(name, loader.path, loader=loader, submodule_search_locations=folders)
+        found = spec_from_file_location(name, loader.path, loader=loader, submodule_search_locations=folders)
+        absent_actors(found).update(absent)
+        return found
 
     def _find_move(self, name: str, path: str) -> dict[str, str]:
         """Map the root of a module's path to its place in this process, if the two differ."""
@@ -160,16 +162,25 @@ def imports_for_actor() -> list[str]:
     Such an import only repeats that of the user's program, in order to get the module's definitions. What the module
     does to the cluster meanwhile is therefore deferred.
     """
-    names = []
+    # Test an attribute instead of the loader's class, of which a worker has a copy.
+    return [spec.name for spec in running_imports() if getattr(spec.loader, "defers_actors", False)]
+
+
+def running_imports() -> Iterator[ModuleSpec]:
+    """Yield the spec of each module that this thread is in the middle of importing, the innermost first."""
     frame: FrameType | None = sys._getframe()
     while frame is not None:
-        spec = frame.f_globals.get("__spec__")
-        # Test an attribute instead of the loader's class, of which a worker has a copy.
-        is_shipped = getattr(getattr(spec, "loader", None), "defers_actors", False)
-        if is_shipped and frame.f_code.co_name == "<module>" and is_being_imported(spec):
-            names.append(frame.f_globals["__name__"])
+        if frame.f_code.co_name == "<module>" and is_being_imported(frame.f_globals.get("__spec__")):
+            yield frame.f_globals["__spec__"]
         frame = frame.f_back
-    return names
+
+
+def absent_actors(spec: ModuleSpec | None) -> set[str]:
+    """Return the names of the actors that a module has looked up in vain when the user's program imported it.
+
+    Its later imports look nothing up, but must take the same branches. The caller may add to the set.
+    """
+    return set() if spec is None else vars(spec).setdefault("rayrdma_absent_actors", set())
 
 
 def is_being_imported(spec: ModuleSpec | None) -> bool:

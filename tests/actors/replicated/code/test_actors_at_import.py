@@ -2,6 +2,7 @@
 
 import importlib
 import sys
+from collections import UserList
 
 import pytest
 import ray
@@ -46,6 +47,9 @@ def own_handle():
 def record(value):
     rayrdma.send(audit.update, dict(total=value))
 
+def compare_with_other(handle):
+    return handle == other, len({{handle, other}})
+
 @rayrdma.replicated({options})
 class Hits:
     def __init__(self):
@@ -67,6 +71,9 @@ class Hits:
 
     def keeps_own_handle(self):
         return self.handle == own_handle()
+
+    def knows(self, handle):
+        return compare_with_other(handle)
 
     def report(self):
         record(self.total.value)
@@ -190,6 +197,33 @@ def test_an_unnamed_actor_is_not_created_again_for_a_task(cluster, import_module
     for method in hits.add_through_helper, hits.ask_task:
         with pytest.raises(Exception, match="create it with a name"):
             method()
+
+
+OPTIONAL = """
+try:
+    other = rayrdma.get_actor("other")
+except ValueError:
+    other = None
+"""
+
+
+@pytest.mark.parametrize("options", ["", "pool='web'"], ids=["stand-alone", "pooled"])
+def test_an_actor_that_the_program_has_missed_is_absent_in_every_import(cluster, import_module, options):
+    hits = import_module(setup=OPTIONAL, size="7 if other is None else 1", options=options).hits
+    assert hits.add() == 7
+    cluster.restart()
+    assert hits.add() == 14
+
+
+def test_a_method_may_hash_the_modules_handle_of_another_actor(cluster, import_module):
+    other = rayrdma.replicated(UserList).options(name="other").remote()
+    hits = import_module(setup=OPTIONAL).hits
+    assert hits.knows(other) == (True, 1)
+
+
+def test_a_module_may_create_an_unnamed_actor_of_another_module(cluster, import_module):
+    setup = "import collections\nSIZE = rayrdma.replicated(collections.UserList).remote([7]).pop()"
+    assert import_module(setup=setup, size="SIZE").hits.add() == 7
 
 
 def test_a_kept_handle_equals_the_modules_in_a_restarted_replica(cluster, import_module):
