@@ -24,7 +24,12 @@ from rayrdma.replication.state_machine.outbox_records import Outgoing, Withdrawa
 
 
 def cancel_tree(
-    loop: ReplicatedLoop, root: Task, abort: Callable[[Task], None], outgoing: list[Outgoing], is_whole: bool
+    loop: ReplicatedLoop,
+    root: Task,
+    abort: Callable[[Task], None],
+    outgoing: list[Outgoing],
+    is_whole: bool,
+    needed_without: Callable[[set[str]], set[str]],
 ) -> None:
     """Cancel a task and what it awaits. The loop must be running.
 
@@ -32,6 +37,7 @@ def cancel_tree(
         abort: cancels one task.
         outgoing: that of the running command, which gets the withdrawals of the awaited calls.
         is_whole: False does what release 0.4.0 did, which skipped ``as_completed`` and what other actors await.
+        needed_without: returns the names of the calls whose results are passed on, if the given calls are withdrawn.
     """
     tree = _Tree(root, loop.tasks.values() if is_whole else ())
     # A ``finally`` block may cancel any other task, so any of these waits may end.
@@ -43,7 +49,9 @@ def cancel_tree(
         if not (_is_ending(task) or tree.is_wanted(task)):
             abort(task)
             loop.run_until_idle()
-    outgoing += (Withdrawal(reference.name, False) for reference in _abandoned_references(waits))
+    abandoned = [reference.name for reference in _abandoned_references(waits)]
+    needed = needed_without({*abandoned}) if is_whole and abandoned else set()
+    outgoing += (Withdrawal(name, False) for name in abandoned if name not in needed)
     if is_whole:
         # This covers a cleanup's own ``ray.cancel`` too. It would arrive first, and end only the call itself.
         outgoing[first_new:] = [

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Sequence
 from contextlib import nullcontext
 from decimal import setcontext
 from functools import partial
@@ -271,7 +271,14 @@ class Scheduler:
         is_whole = machine.moment.format >= FORMAT_WITH_CANCEL_TREES
         # A withdrawal is executed like an ordinary method, for which the loop is already running.
         with self.loop.running(self) if self.loop.host is None else nullcontext():
-            cancel_tree(self.loop, task, partial(self.abort, reason=ON_REQUEST), machine.outgoing, is_whole)
+            abort = partial(self.abort, reason=ON_REQUEST)
+            cancel_tree(self.loop, task, abort, machine.outgoing, is_whole, self._passed_on)
+
+    def _passed_on(self, ignored: Container[str]) -> set[str]:
+        """Return the names of the calls that a method has returned, or that a call outside ``ignored`` takes."""
+        pending = self._machine.outbox.calls.pending
+        arguments = (call.inputs for name, call in pending.items() if name not in ignored)
+        return set().union(*arguments, *(inputs for _, inputs in self.table.deferred.values()))
 
     def on_outside_call(self) -> None:
         """Record that the running task has made a ``.remote()`` call, or has called a blocking step."""

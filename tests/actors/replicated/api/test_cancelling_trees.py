@@ -109,3 +109,27 @@ def test_a_methods_own_cancel_ends_only_the_call_that_it_names(simulated_cluster
     first.give_up(others)
     simulated_cluster.advance(1)
     assert [link.is_clean() for link in others] == [True, False]
+
+
+@rayrdma.step
+async def slowly(value):
+    await asyncio.sleep(2)
+    return value
+
+
+class Sharing:
+    async def start(self):
+        self.shared = slowly.remote("result")
+        await self.shared
+
+    async def pass_on(self):
+        return await slowly.remote(self.shared)
+
+
+def test_a_step_that_another_call_takes_as_an_argument_is_spared(simulated_cluster):
+    actor = rayrdma.replicated(Sharing).remote()
+    actor.start.options(call_id="first").remote()
+    second = actor.pass_on.remote()
+    simulated_cluster.advance(1)
+    assert cancel_call(actor, "first").state == "cancelled"
+    assert ray.get(second) == "result"
