@@ -67,15 +67,19 @@ def cancel(
     address: RayAddressOption = None,
     timeout: Timeout = 5.0,
 ) -> int:
-    """Cancel a waiting call or task, and what it awaits. Exit with code 2 if it has ended in another way."""
+    """Cancel a waiting call or task, and what it awaits. Exit with code 2 if it has ended in another way.
+
+    If the call blocks the actor, its leader is killed. The running steps of other calls are then repeated.
+    """
     from rayrdma.actors.replicated.api.inspection import cancel_call  # imported late: imports Ray
+    from rayrdma.replication.inspection.steps import AWAITS_ITS_THREAD
 
     with _connected(address):
         call = cancel_call(actor, call_id, force=force, timeout=timeout)
-    outcomes = {
-        CANCELLED: "is cancelled",
-        CANCELLING: f"is being cancelled, and awaits {call.awaits}; --force interrupts that",
-    }
+    prospect = (
+        "its worker is replaced within minutes" if call.awaits == AWAITS_ITS_THREAD else "--force interrupts that"
+    )
+    outcomes = {CANCELLED: "is cancelled", CANCELLING: f"is being cancelled, and awaits {call.awaits}; {prospect}"}
     line = f"{call_id} {outcomes.get(call.state, f'was not cancelled, and is {call.state}')}"
     print_command_result(call, as_json, _printer(lambda _: [line]))
     return 0 if call.state in outcomes else BLOCKED
