@@ -503,7 +503,10 @@ def is_forced_cancellation(history, operation, text, is_blocker):
     if "state diverged while the call waited" in text:
         accepts = history.of_kind("accept state")
         return any(each.actors == operation.actors and each.start <= operation.end for each in accepts)
-    is_needed = "needs the actor's state" in text and history.configuration.verified
+    # A repair needs the state, and so does a resumed workflow whose blocking steps return too much to log.
+    is_needed = "needs the actor's state" in text and (
+        history.configuration.verified or history.configuration.has_steps
+    )
     return is_blocker and (is_needed or "no snapshot" in text)
 
 
