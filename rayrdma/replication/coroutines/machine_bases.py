@@ -67,7 +67,8 @@ class BaseLayer(CommandLayer):
         if self.tail.pending is not None:
             self._collect_base(self.tail.pending)
         is_promising = scheduler.loop.is_idle or self._has_drained()
-        if self.tail.is_base_due(is_promising, len(scheduler.loop.tasks)) and not self._begin_base(is_promising):
+        is_due = self.tail.take_quiet_moment(len(scheduler.loop.tasks)) or self.tail.is_base_due(is_promising)
+        if is_due and not self._begin_base(is_promising):
             self._try_rebase()
         if self._base is None:
             try:

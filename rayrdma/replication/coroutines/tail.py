@@ -22,11 +22,9 @@ Every replica takes its own bases, and this size of small objects takes about a 
 CHECK_COST_FACTOR = 8
 """By what factor a base with coroutines is rarer, because it must be loaded and compared."""
 QUIET_INTERVAL_SHARE = 7 / 8
-"""From this share of that interval on, a base is tried as soon as the loop has no more tasks than the last one had.
-
-Most commands belong to some workflow that blocks a base. An attempt at an arbitrary command would thus mostly fail,
-and a background loop keeps the actor from ever being idle.
-"""
+"""The share of that interval after which a quiet moment is used, so that it comes before an arbitrary one."""
+MIN_QUIET_BYTES = 1 << 18
+"""A quiet moment is also used once the arguments outweigh this and the state, because each snapshot contains them."""
 
 
 class Tail(History[Call]):
@@ -50,6 +48,8 @@ class Tail(History[Call]):
         self._idle_due, self._due = float(self._idle_interval), float(self._interval)
         self._roots = roots
         self._quiet_due = QUIET_INTERVAL_SHARE * self._interval
+        self._quiet_budget_bytes = max(MIN_QUIET_BYTES, state_bytes)
+        self._bytes_since_quiet = 0
 
     def append(self, command: Call, steps: int) -> None:
         """Add a command that has been executed, and has run this many steps of tasks."""
@@ -59,6 +59,7 @@ class Tail(History[Call]):
         weight = 1 + steps // STEPS_PER_COMMAND + size * MAX_TAIL_COMMANDS / MAX_TAIL_BYTES
         self.length += weight
         self.weight += weight
+        self._bytes_since_quiet += size
 
     def set_pending(self, pending: BackgroundCopy | None, is_promising: bool = False) -> None:
         """Record that a base of the current state has been started in the background."""
@@ -74,23 +75,28 @@ class Tail(History[Call]):
         super().inherit(previous)
         self.length = self.weight
 
-    def is_base_due(self, is_promising: bool, tasks: int) -> bool:
-        """Return whether to try a new base now.
-
-        Args:
-            is_promising: whether it is likely to be valid, as that of an idle loop is.
-            tasks: how many tasks the loop has.
-        """
+    def is_base_due(self, is_promising: bool) -> bool:
+        """Return whether to try a new base now, given whether it is likely to be valid, as that of an idle loop is."""
         if self.pending is not None:  # such a chance may not come again, so it replaces a doubtful attempt
             return is_promising and not self._is_pending_promising
-        if tasks <= self._roots and self.length >= self._quiet_due:
-            return True
         return self.length >= (self._idle_due if is_promising else self._due)
+
+    def take_quiet_moment(self, tasks: int) -> bool:
+        """Return whether to try a base because the loop has no more tasks than the last base had. If so, count it.
+
+        A background loop keeps an actor from ever being idle, and most commands belong to a workflow that blocks a
+        base. The attempts of `is_base_due` then mostly fail.
+        """
+        is_due = self.length >= self._quiet_due or self._bytes_since_quiet >= self._quiet_budget_bytes
+        if not (is_due and 0 < tasks <= self._roots and self.pending is None):
+            return False
+        self._quiet_due = self.length + QUIET_INTERVAL_SHARE * self._interval
+        self._bytes_since_quiet = 0
+        return True
 
     def postpone(self) -> None:
         """Record that a new base was not valid. One is still taken as soon as the loop is idle."""
         self._due = self.length + self._interval
-        self._quiet_due = self.length + QUIET_INTERVAL_SHARE * self._interval
         # A background attempt from before the limit has not tried the frames.
         if self.length - (0 if self.pending is None else self.weight) < MAX_TAIL_COMMANDS:
             self._due = min(self._due, MAX_TAIL_COMMANDS)

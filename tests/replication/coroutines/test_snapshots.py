@@ -148,19 +148,20 @@ class Orders:
         await asyncio.sleep(1)
         await asyncio.sleep(1)
 
-    def touch(self):
+    def touch(self, data=b""):
         pass
 
 
-def test_the_tail_stays_short_if_only_a_background_loop_runs_between_workflows(monkeypatch):
+@pytest.mark.parametrize(("size", "max_commands"), [(0, 40 * tail.CHECK_COST_FACTOR), (5_000, 96)])
+def test_the_tail_stays_short_if_only_a_background_loop_runs_between_workflows(monkeypatch, size, max_commands):
     monkeypatch.setattr(tail, "MIN_COMMANDS_PER_BASE", 40)
     actor, longest = Driven(Orders), 0
     actor.call("touch")
     for _ in range(40):
         actor.start("place")
         for _ in range(29):
-            actor.call("touch")
+            actor.call("touch", bytes(size))
         actor.sleep(2)
         longest = max(longest, len(actor.machine.tail.commands))
     actor.machine.close()
-    assert longest <= 40 * tail.CHECK_COST_FACTOR
+    assert longest <= max_commands
