@@ -49,7 +49,7 @@ class Tail(History[Call]):
         self._roots = roots
         self._quiet_due = QUIET_INTERVAL_SHARE * self._interval
         self._quiet_budget_bytes = max(MIN_QUIET_BYTES, state_bytes)
-        self._bytes_since_quiet = 0
+        self._bytes = 0
 
     def append(self, command: Call, steps: int) -> None:
         """Add a command that has been executed, and has run this many steps of tasks."""
@@ -59,7 +59,7 @@ class Tail(History[Call]):
         weight = 1 + steps // STEPS_PER_COMMAND + size * MAX_TAIL_COMMANDS / MAX_TAIL_BYTES
         self.length += weight
         self.weight += weight
-        self._bytes_since_quiet += size
+        self._bytes += size
 
     def set_pending(self, pending: BackgroundCopy | None, is_promising: bool = False) -> None:
         """Record that a base of the current state has been started in the background."""
@@ -87,11 +87,11 @@ class Tail(History[Call]):
         A background loop keeps an actor from ever being idle, and most commands belong to a workflow that blocks a
         base. The attempts of `is_base_due` then mostly fail.
         """
-        is_due = self.length >= self._quiet_due or self._bytes_since_quiet >= self._quiet_budget_bytes
+        is_due = self.length >= self._quiet_due or self._bytes >= self._quiet_budget_bytes
         if not (is_due and 0 < tasks <= self._roots and self.pending is None):
             return False
         self._quiet_due = self.length + QUIET_INTERVAL_SHARE * self._interval
-        self._bytes_since_quiet = 0
+        self._quiet_budget_bytes = max(self._quiet_budget_bytes, 2 * self._bytes)  # backs off if the attempt fails
         return True
 
     def postpone(self) -> None:

@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.coroutines import comparison, tail
 from rayrdma.replication.coroutines.frames import contents, liveness
 from rayrdma.replication.coroutines.frames.liveness import is_live
@@ -159,9 +160,18 @@ def test_the_tail_stays_short_if_only_a_background_loop_runs_between_workflows(m
     actor.call("touch")
     for _ in range(40):
         actor.start("place")
-        for _ in range(29):
+        actor.sleep(1.5)  # from its second sleep on, the workflow blocks a base
+        for _ in range(30):
             actor.call("touch", bytes(size))
-        actor.sleep(2)
+        actor.sleep(1.5)
         longest = max(longest, len(actor.machine.tail.commands))
     actor.machine.close()
     assert longest <= max_commands
+
+
+def test_quiet_attempts_that_fail_become_rarer():
+    commands, attempts = tail.Tail(roots=1), 0
+    for _ in range(32):
+        commands.append(("touch", bytes(tail.MIN_QUIET_BYTES), Moment(0, 0)), 0)
+        attempts += commands.take_quiet_moment(1)
+    assert attempts == 6
