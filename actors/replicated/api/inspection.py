@@ -159,8 +159,8 @@ def cancel_call(actor: Handle | str, call_id: str, *, force: bool = False, timeo
 
     If the call blocks the actor for all of ``timeout``, the leader is killed, and the next one cancels the call at its
     latest ``await``. That includes a task which the call has started and which is the one that blocks, even if it is
-    shielded. A blocking call that has not awaited anything is refused. Its method's name can serve as its id. A
-    ``@rayrdma.read`` method cannot be ended in this way.
+    shielded. A blocking call that has not awaited anything is refused. So are calls with equal arguments, for 30
+    seconds. Its method's name can serve as its id. A ``@rayrdma.read`` method cannot be ended in this way.
 
     Args:
         actor: the actor's handle, or the name of a running actor.
@@ -204,7 +204,9 @@ def _confirm_failover(reader: _Reader, call_id: str, force: bool, blocking: Runn
             return reader.query(CallInfo, "details", call_id, False) or CallInfo(call_id, CANCELLED, "")
         except GetTimeoutError:
             # The next leader may still be starting. It may also have run the call again before it had the strike.
-            end_blocking_call(reader.name, call_id, force, blocking)
+            current = end_blocking_call(reader.name, call_id, force, blocking)
+            if current is not None and current.work != blocking.work:  # a leader ends this call before it runs others
+                return CallInfo(call_id, CANCELLED, "")
     raise GetTimeoutError(f"{reader.name!r} has not confirmed the cancellation; check with rayrdma calls")
 
 

@@ -26,6 +26,7 @@ def end_blocking_call(name: str, call_id: str, force: bool, earlier: RunningCall
 
     Args:
         earlier: what an earlier attempt has returned. A method's name also fits its later calls, which must be spared.
+            So if another call blocks the actor now, that is only returned.
     Raises:
         GetTimeoutError: another call blocks the actor.
         UsageError: the call must not be ended in this way.
@@ -40,9 +41,9 @@ def end_blocking_call(name: str, call_id: str, force: bool, earlier: RunningCall
     if not blocked:
         return None
     call = next((each for each in blocked if call_id in each.ids), next(iter(blocked)))
-    _check_request(name, call, call_id, force)
     if earlier is not None and call.work != earlier.work:
-        return None
+        return call
+    _check_request(name, call, call_id, force)
     with contextlib.suppress(RayActorError, GetTimeoutError):  # the host may be the process that it kills
         ray.get(blocked[call].end_running_call.remote(call, call_id), timeout=QUERY_TIMEOUT_S)
     return call

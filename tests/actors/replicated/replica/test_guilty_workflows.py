@@ -1,7 +1,6 @@
 """Rule W7: accepted work ends only by its own fault. A limit delays it, and a task at fault is cancelled alone."""
 
 import asyncio
-import contextlib
 import os
 import threading
 import time
@@ -336,8 +335,7 @@ def test_cancel_names_the_call_that_blocks_the_actor_and_kills_nothing_for_anoth
         with pytest.raises(ray.exceptions.GetTimeoutError, match="because 'order-1' blocks it; cancel that first"):
             cancel(shop, innocent)
     assert not deaths
-    with contextlib.suppress(ray.exceptions.GetTimeoutError):  # the next one may block before this is confirmed
-        cancel(shop, "order-1")
+    assert cancel(shop, "order-1") == "cancelled"
     time.sleep(1)
     assert cancel(shop, "order-2") == "cancelled"
     assert (shop.get_cleaned(), shop.status().tasks.calls) == ([1, 2], {"place": 1})
