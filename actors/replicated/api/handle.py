@@ -593,8 +593,17 @@ def get_actor(
     except ValueError:
         _absent_at_import().add(qualified)
         raise
-    _absent_at_import().discard(qualified)  # the module may have waited for the actor
+    record_present(name, namespace)  # the module may have waited for the actor
     return handle
+
+
+def record_present(name: str, namespace: str | None) -> None:
+    """Let the later imports of the modules that are being imported find an actor, even if this one has missed it.
+
+    Otherwise they would repeat the branch that creates the actor, with whatever else that branch does.
+    """
+    for spec in running_imports():
+        absent_actors(spec).discard(_name_in_message(name, namespace))
 
 
 def _absent_at_import() -> set[str]:

@@ -21,7 +21,7 @@ from ray.exceptions import RayActorError
 
 from rayrdma.actors.ray_support.nodes import first_nodes
 from rayrdma.actors.replicated.api.generics import T_co
-from rayrdma.actors.replicated.api.handle import DeferredHandle, Handle, is_importing, must_defer
+from rayrdma.actors.replicated.api.handle import DeferredHandle, Handle, is_importing, must_defer, record_present
 from rayrdma.actors.replicated.api.options import (
     check_pool,
     check_ray_keywords,
@@ -266,6 +266,8 @@ class ReplicatedClass(ClassStandIn[T_co]):
             return DeferredHandle(
                 self._name, self._namespace, self._storage_path, module, returns, create, self._shares
             )
+        if self._name:
+            record_present(self._name, self._namespace)
         return self._get_or_create(args, kwargs)
 
     def _get_or_create(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Handle:

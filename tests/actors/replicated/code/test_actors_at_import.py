@@ -215,6 +215,14 @@ def test_an_actor_that_the_program_has_missed_is_absent_in_every_import(cluster,
     assert hits.add() == 14
 
 
+def test_only_the_program_takes_the_branch_that_creates_a_missing_actor(cluster, import_module):
+    branch = "other = rayrdma.Counter('other')\n    other.add(100)"
+    hits = import_module(setup=OPTIONAL.replace("other = None", branch)).hits
+    cluster.kill_leader(hits)
+    assert hits.add() == 1
+    assert rayrdma.Counter("other").add(0) == 100
+
+
 def test_a_method_may_hash_the_modules_handle_of_another_actor(cluster, import_module):
     other = rayrdma.replicated(UserList).options(name="other").remote()
     hits = import_module(setup=OPTIONAL).hits
