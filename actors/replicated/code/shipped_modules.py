@@ -11,6 +11,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from contextvars import Context
 from functools import partial, wraps
 from hashlib import file_digest
 from importlib.machinery import ModuleSpec, SourceFileLoader
@@ -200,7 +201,7 @@ def deferred_at_import(real_init: Callable[..., Any]) -> Callable[..., Any]:
         nonlocal connect
         is_automatic = sys._getframe(1).f_globals.get("__name__", "").startswith("ray.") and not (args or kwargs)
         if is_automatic:
-            return connect()
+            return Context().run(connect)  # a replayed method may be the first use, and must not see the handshake
         if not imports_for_actor():
             return real_init(*args, **kwargs)
         connect = partial(real_init, *args, **kwargs)
