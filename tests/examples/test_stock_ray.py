@@ -17,11 +17,18 @@ pytestmark = [pytest.mark.live, pytest.mark.stock, pytest.mark.timeout(900)]
 EXAMPLES = Path(__file__).parents[2] / "examples"
 RAYS_NICE_INCREMENT = 15
 MAX_NICE = 19
+CLIENT_ATTEMPTS = 4
+"""Ray's proxy sometimes loses the server that it forks for a client (ray-project/ray#63202). `CLIENT` then ends."""
 CLIENT = """
 import os, sys
 import ray, rayrdma
 
-with ray.init(sys.argv[1], log_to_driver=False):
+try:
+    connection = ray.init(sys.argv[1], log_to_driver=False)
+except ConnectionAbortedError:
+    sys.exit()
+
+with connection:
     @rayrdma.replicated
     class Worker:
         @rayrdma.read
@@ -49,6 +56,7 @@ def test_jobs_and_clients_work_with_rays_own_workers(authenticated):
         assert "apples after the kill: 3" in submit("inventory.py")
         assert "sweep  40 runs, 40 of them new" in submit("-m", *readme_sweep(1), "--out", authenticated / "own")
         assert "decided: 400 of 1000 processes decided" in submit("thousand.py")
-        replica = run(sys.executable, "-c", CLIENT, f"ray://127.0.0.1:{client}")
+        outputs = (run(sys.executable, "-c", CLIENT, f"ray://127.0.0.1:{client}") for _ in range(CLIENT_ATTEMPTS))
+        replica = next(filter(None, outputs), "")
     # This shows that the Ray was a stock one: the fork server would be the parent of its workers.
     assert replica.split() == [str(min(os.nice(0) + RAYS_NICE_INCREMENT, MAX_NICE)), "raylet"]
