@@ -49,7 +49,8 @@ def test_the_survivors_decide_and_the_summary_fits_on_a_screen(on_ray, capsys, t
 
 
 def test_all_kinds_of_fault_together(on_ray):
-    cut_off = [f"p{process}" for process in range(450, 550)]
+    # These still reach the memories. A hundred would represent a majority with their neighbours, and might decide.
+    cut_off = [f"p{process}" for process in range(490, 510)]
     others = [name for process in range(1000) if (name := f"p{process}") not in cut_off]
     result = experiment(
         MMPaxosLinear,
@@ -64,7 +65,7 @@ def test_all_kinds_of_fault_together(on_ray):
     ).run()
     assert (result.verdict, result.never_struck) == ("decided", [])
     assert result.decisions.keys() == {*others} - {"p0", "p9"}
-    assert result.reason.endswith("; each of 100 processes (p450-p549) was cut off")
+    assert result.reason.endswith("; each of 20 processes (p490-p509) was cut off")
 
 
 def test_the_worst_set_is_survived_up_to_the_bound_and_a_blocked_run_is_explained_briefly(on_ray):
