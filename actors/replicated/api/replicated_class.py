@@ -259,7 +259,8 @@ class ReplicatedClass(ClassStandIn[T_co]):
         """
         module = self._kind.__module__
         # Nothing could find an unnamed actor later, so each import creates one, as in Ray, unless that would recurse.
-        if must_defer(module) if self._name else is_importing(module):
+        is_deferred = must_defer(module) if self._name else is_importing(module)
+        if is_deferred:
             # The program's own import has taken the name.
             create = partial(self.options(get_if_exists=True)._get_or_create, args, kwargs)
             returns = returns_of(self._kind)
