@@ -159,8 +159,8 @@ def cancel_call(actor: Handle | str, call_id: str, *, force: bool = False, timeo
 
     If the call blocks the actor for all of ``timeout``, the leader is killed, and the next one cancels the call at its
     latest ``await``. That includes a task which the call has started and which is the one that blocks, even if it is
-    shielded. A blocking call that has not awaited anything is refused. So are calls with equal arguments, for 30
-    seconds. Its method's name can serve as its id. A ``@rayrdma.read`` method cannot be ended in this way.
+    shielded. A blocking call that has not awaited anything is refused, and its method's name can serve as its id.
+    Calls with equal arguments are refused too, for 30 seconds. A ``@rayrdma.read`` method cannot be ended in this way.
 
     Args:
         actor: the actor's handle, or the name of a running actor.
