@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import sys
 import threading
+import traceback
 from concurrent.futures import ThreadPoolExecutor
 from queue import Empty, SimpleQueue
 from threading import BrokenBarrierError
@@ -65,11 +67,12 @@ def test_who_gave_up_waiting_gets_nothing_and_holds_up_nobody(on_ray: str) -> No
 
 
 def interrupt_who_waits(jobs: rayrdma.Queue) -> None:
-    """Ctrl-C in the main thread, once it waits there."""
-    while not blocking._waiting_clients:
-        jobs.qsize()
+    """Ctrl-C in the main thread, once that very thread waits for a reply. Any earlier, it would end pytest."""
     main = threading.main_thread().ident
     assert main is not None
+    waiting = blocking.LogClient._wait.__code__
+    while not any(frame.f_code is waiting for frame, _ in traceback.walk_stack(sys._current_frames()[main])):
+        jobs.qsize()
     signal.pthread_kill(main, signal.SIGINT)
 
 
