@@ -39,6 +39,7 @@ child copies the pages that it touches.
 PROGRESS_CPU_S, CPU_LIMIT_FACTOR = 0.05, 5
 """The CPU time that restarts a child's timeout, and the multiple of that timeout after which the child is spinning."""
 OUTPUT_DESCRIPTORS = 1, 2
+LOWEST_PRIORITY = 19
 MAX_READ_BYTES = 1 << 30
 WAIT_POLL_S = 0.001
 REAP_INTERVAL_S = 1.0
@@ -53,17 +54,25 @@ logger = logging.getLogger(__name__)
 class ForkedCall:
     """A function that runs in a child process. The child is killed if this object, or the thread that forked, ends."""
 
-    def __init__(self, pid: int, result_file: int) -> None:
+    def __init__(self, pid: int, result_file: int, is_paused: bool) -> None:
         self._running, self._file = [pid], result_file
+        self._is_paused = is_paused
         weakref.finalize(self, _discard, self._running, result_file)
         _reap_later(self._running)
 
     def poll(self) -> int | None:
         """Return the size of the result in bytes, 0 if the function has failed, or None if it is still running."""
         if _is_running(self._running):
+            if self._is_paused:  # the child may have begun to wait only after the previous poll
+                self._resume()
             return None
         size: int = _RESULT_SIZE.unpack(os.pread(self._file, _RESULT_SIZE.size, 0))[0]
         return size
+
+    def _resume(self) -> None:
+        for pid in self._running.copy():  # another thread may empty the list
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGCONT)
 
     def wait(self) -> int:
         """Block until the function has ended or timed out, and return what `poll` then does."""
@@ -82,6 +91,15 @@ class ForkedCall:
 
 def fork_call(function: Callable[[], bytes], timeout_s: float) -> ForkedCall | None:
     """Start a function that returns bytes. Return None if this process cannot afford a fork."""
+    return _fork(function, timeout_s, is_paused=False)
+
+
+def fork_paused_call(function: Callable[[], bytes], timeout_s: float) -> ForkedCall | None:
+    """Freeze the state now, as `fork_call` does, but start the function only once the call is polled."""
+    return _fork(function, timeout_s, is_paused=True)
+
+
+def _fork(function: Callable[[], bytes], timeout_s: float, is_paused: bool) -> ForkedCall | None:
     parent = os.getpid()
     if free_ram_bytes() < FREE_MEMORY_FACTOR * private_bytes():
         return None
@@ -96,13 +114,17 @@ def fork_call(function: Callable[[], bytes], timeout_s: float) -> ForkedCall | N
         os.close(file)
         return None
     if pid == 0:
-        _run_child(function, file, parent, timeout_s)
-    return ForkedCall(pid, file)
+        _run_child(function, file, parent, timeout_s, is_paused)
+    return ForkedCall(pid, file, is_paused)
 
 
-def _run_child(function: Callable[[], bytes], file: int, parent: int, timeout_s: float) -> NoReturn:
+def _run_child(function: Callable[[], bytes], file: int, parent: int, timeout_s: float, is_paused: bool) -> NoReturn:
     try:
+        if is_paused:
+            os.nice(LOWEST_PRIORITY)  # nobody waits for its result; the kernel caps the sum
         _isolate(file, parent, timeout_s)
+        if is_paused:
+            _wait_for_first_poll(timeout_s)
         if (torch := sys.modules.get("torch")) is not None:
             torch.set_num_threads(1)  # OpenMP would wait for its threads, which exist only in the parent
         with open(file, "wb", closefd=False) as result:
@@ -139,6 +161,13 @@ def _isolate(file: int, parent: int, timeout_s: float) -> None:
     unusable, discarding = os.open(os.devnull, O_PATH), os.open(os.devnull, os.O_WRONLY)
     for descriptor in {*descriptors} - {file, unusable, discarding}:
         os.dup2(discarding if descriptor in OUTPUT_DESCRIPTORS else unusable, descriptor)
+
+
+def _wait_for_first_poll(timeout_s: float) -> None:
+    signal.alarm(0)  # waiting is no stall
+    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGCONT})
+    signal.sigwait({signal.SIGCONT})
+    _exit_when_stalled(timeout_s)
 
 
 def _exit_when_stalled(timeout_s: float) -> None:

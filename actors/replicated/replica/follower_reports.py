@@ -48,7 +48,7 @@ class FollowerReports:
 
     def wake_if_due(self, follower: Follower) -> None:
         """Start sending if the follower has something new to report. The caller must hold the replica's lock."""
-        if (report := follower.report(self._previous)) and not (report.differences and self._is_repeating):
+        if (report := follower.report(self._previous)) and not (report.needs_action and self._is_repeating):
             self._job.run_in(0)
 
     def send_once(self, follower: Follower) -> None:
@@ -58,7 +58,7 @@ class FollowerReports:
 
     def _send(self) -> float:
         report = None if self._stopped.is_set() else self._leftover or self._current(self._previous)
-        self._leftover, self._is_repeating = None, bool(report and report.differences)
+        self._leftover, self._is_repeating = None, bool(report and report.needs_action)
         if report is None:
             self._disconnect()
             return NEVER

@@ -18,7 +18,7 @@ from rayrdma.actors.process.live_process import LiveProcess
 from rayrdma.actors.process.omega import is_process_running
 from rayrdma.actors.replicated.code.importer import USER_PROCESS_MODULES, Modules
 from rayrdma.actors.replicated.code.stray_threads import end_stray_threads
-from rayrdma.actors.replicated.common.forked_call import fork_call
+from rayrdma.actors.replicated.common.forked_call import fork_call, fork_paused_call
 from rayrdma.actors.replicated.common.time_slices import TimeSlices
 from rayrdma.actors.replicated.determinism.written_bytes import start_measuring
 from rayrdma.actors.replicated.node.segments import Segments
@@ -172,6 +172,7 @@ class ReplicaProtocol(Protocol):
         self.machine = (
             loaded.pop() if loaded else build_machine(self.spec, self.modules, on_main_thread, self.markers, self.blobs)
         )
+        may_fork = self.modules is not USER_PROCESS_MODULES  # a user's program may not survive a fork
         host = Host(
             key=os.urandom(KEY_BYTES),
             clock=monotonic_ns,
@@ -179,8 +180,9 @@ class ReplicaProtocol(Protocol):
             verify=self.spec.verify,
             on_diverged=self._diverged,
             warn=logger.warning,
-            # A user's program may not survive a fork.
-            fork=None if self.modules is USER_PROCESS_MODULES else partial(fork_with_blobs, fork_call, self.blobs),
+            fork=partial(fork_with_blobs, fork_call, self.blobs) if may_fork else None,
+            fork_paused=fork_paused_call if may_fork else None,
+            has_trying_followers=self.spec.replicas > 1,
             new_blob=partial(new_blob_in, self.blobs),
             initial_state=self.spec.first,
             watch_writes=start_measuring,

@@ -172,6 +172,21 @@ StepInputs = dict[str, list[StepInput]]
 """A command's inputs, in order, for each of its calls. A rollback replays the messages of a command one by one."""
 
 
+class Sample(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """What a leader knew about a method after one of its calls, so that the next leader need not learn it again.
+
+    Attributes:
+        calls, bytes_per_call: as in `MethodInfo`.
+        size: the leader's `Sessions.size`.
+        needs_trial: whether the leader has left the call's trial to the followers.
+    """
+
+    calls: int
+    bytes_per_call: int
+    size: int
+    needs_trial: bool
+
+
 class Outcome(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
     """What a command did when the leader executed it. Followers and restores compare their replay with it.
 
@@ -199,6 +214,7 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
         other_results: an outcome for each of the command's `Execution.other_results`.
         had_large_trial: whether the command had a trial on a large state, which a later leader need not repeat.
         inputs: the command's `Moment.inputs`; None if it has called no blocking step, or has ``new_state``.
+        sample: None, unless the call was checked, or was its method's first, second, fourth and so on.
     """
 
     result: bytes = b""
@@ -219,6 +235,7 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
     other_results: tuple[Outcome, ...] = ()
     had_large_trial: bool = False
     inputs: StepInputs | None = None
+    sample: Sample | None = None
 
 
 class Batch(Record, frozen=True, omit_defaults=True):

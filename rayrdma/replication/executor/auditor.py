@@ -25,7 +25,7 @@ from rayrdma.replication.consensus.entries import (
     MemorySet,
     Outcome,
 )
-from rayrdma.replication.consensus.interface import HUGE_SNAPSHOT_BYTES, BackgroundCall
+from rayrdma.replication.consensus.interface import BackgroundCall
 from rayrdma.replication.executor.budget import WorkBudget
 from rayrdma.replication.executor.commands import (
     COSTLY_CHECK_BYTES,
@@ -35,6 +35,7 @@ from rayrdma.replication.executor.commands import (
     refusal,
 )
 from rayrdma.replication.executor.follower import Follower, read_report
+from rayrdma.replication.executor.follower_trials import FollowerTrials
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.serde.values import dump
 from rayrdma.replication.state_machine.execution import StrayThreads
@@ -74,6 +75,9 @@ class Host(NamedTuple):
         warn: logs one line about a method that cannot be replayed.
         fork: starts a function on a frozen copy of this process, with a timeout in seconds. It returns None if it
             cannot.
+        fork_paused: like ``fork``, but the function starts at the first poll, and may change the state. None if this
+            replica makes no trials as a follower.
+        has_trying_followers: whether the actor has other replicas with a ``fork_paused``.
         initial_state: the snapshot from which every replica starts; empty if it is unknown.
         watch_writes: returns a function that tells, once, whether this thread has written to a file since then.
         new_blob: turns the large parts of results, states and batches into blobs.
@@ -92,6 +96,8 @@ class Host(NamedTuple):
     on_diverged: Callable[[Difference], None] = lambda difference: None
     warn: Callable[[str], None] = lambda message: None
     fork: Callable[[Callable[[], bytes], float], BackgroundCall | None] | None = None
+    fork_paused: Callable[[Callable[[], bytes], float], BackgroundCall | None] | None = None
+    has_trying_followers: bool = False
     initial_state: bytes = b""
     watch_writes: Callable[[], Callable[[], bool]] = lambda: bool
     new_blob: NewBlob | None = None
@@ -117,12 +123,14 @@ class Auditor(Follower):
         self.new_blob = self._execution.new_blob = host.new_blob
         self.initial_state = host.initial_state
         self.copies_in_background = host.fork is not None
+        if host.fork_paused is not None:
+            self.trials = FollowerTrials(partial(self._fork, is_paused=True))
         self._outcomes: list[Outcome | None] | None = None  # those of the batch that is being executed first
         self._budget = WorkBudget(self._execution.digest_work)
         # Large states have an account of their own, or one member's debt would suspend the audits of its whole pool.
         self._large_budget = WorkBudget(self._execution.digest_work)
         self._unaudited: dict[str, int] = {}  # how many commands have changed each actor since its last digest
-        self._slow_to_digest: set[str] = set()  # the actors whose last audit needed a background digest
+        self._costly: set[str] = set()  # the actors that were not cheap at their last measurement
         self._may_vary: set[MethodNames] = set()  # the methods whose results differ, until a digest shows why
         self._repaired_at: dict[str, int] = {}  # the slot of each actor's last repair
         self._states_in_flight: list[str] = []  # the actors whose state the uncommitted batch carries
@@ -137,25 +145,26 @@ class Auditor(Follower):
         """Return the serialized state of some actors, or empty bytes if it cannot be pickled."""
 
     @abstractmethod
-    def is_below(self, actors: Actors, max_bytes: int) -> bool:
-        """Return whether the states of some actors together are smaller than ``max_bytes``.
-
-        The result may come from an estimate, or from an earlier measurement.
-        """
-
-    @abstractmethod
     def is_user_actor(self, actor: str) -> bool | None:
         """Return whether an actor has a user's class, or None if it does not exist."""
 
     @abstractmethod
-    def is_quick_to_digest(self, actors: Actors) -> bool:
-        """Return whether the states of some actors have few enough objects for a digest in the foreground."""
+    def is_cheap(self, actor: str) -> bool:
+        """Return whether callers may wait while an actor's state is checked, tried or digested."""
+
+    @abstractmethod
+    def was_large(self, actor: str) -> bool:
+        """Return whether an actor had `COSTLY_CHECK_BYTES` when it was last measured, as an audit does."""
+
+    @abstractmethod
+    def check_copyable(self, actor: str) -> None:
+        """Pickle an actor whose digest has failed. If that fails too, its writes are refused until a repair (G4)."""
 
     def exempt_from_rollbacks(self, actors: Actors) -> None:
         """Make sure that no rollback replays the calls that some actors have executed so far."""
 
-    def _fork(self, function: Callable[[], bytes]) -> BackgroundCall | None:
-        fork = self._host.fork
+    def _fork(self, function: Callable[[], bytes], is_paused: bool = False) -> BackgroundCall | None:
+        fork = self._host.fork_paused if is_paused else self._host.fork
         return None if fork is None else fork(function, BACKGROUND_TIMEOUT_S + self.size / BACKGROUND_BYTES_PER_S)
 
     def begin_term(self) -> None:
@@ -176,7 +185,7 @@ class Auditor(Follower):
         actors = participants or attempt.actors
         is_transaction = bool(participants)
         time_ns = attempt.command[2].time_ns
-        is_due = info.calls.bit_count() == 1
+        is_due = attempt.is_due
         if must_verify := self.may_verify and self.must_verify(actors):
             self._await_follower(actors)
         if is_varying := info.names in self.verifier.varying:
@@ -188,7 +197,7 @@ class Auditor(Follower):
             digest = state_digest(partial(self.state_digest, actors, is_transaction))
         elif time_ns >= (self._budget.available_ns if is_due else self._budget.spare_ns) and info.is_user_code:
             with self._budget.spending(time_ns):
-                if self._may_digest_call(actors, is_due):
+                if self._may_digest_call(actors):
                     digest = state_digest(partial(self.state_digest, actors, is_transaction))
         if digest:
             for actor in actors:
@@ -197,8 +206,11 @@ class Auditor(Follower):
         # A rollback takes a different result for a divergence, unless the method is known to vary by then.
         if info.is_user_code and (is_due or info.names in self._may_vary):
             self.exempt_from_rollbacks(actors)
+        is_first = info.calls == 1 and info.is_user_code and not is_transaction
+        if is_first and not self.was_large(actors[0]):  # a method's first call should not wait for earlier debts
+            self._large_budget.refill()
         if info.is_user_code or self.audits_primitives or is_transaction:
-            needs_audit = is_transaction or (info.calls == 1 and info.is_user_code)  # at any size
+            needs_audit = is_transaction or is_first  # at any size
             weight = COMMANDS_PER_LARGE_AUDIT if needs_audit else 1
             for actor in actors:
                 self._unaudited[actor] = self._unaudited.get(actor, 0) + weight
@@ -212,12 +224,18 @@ class Auditor(Follower):
                 "the state; mark the method @rayrdma.read if it changes nothing, or return a result that does not vary"
             )
 
-    def _may_digest_call(self, actors: Actors, is_due: bool) -> bool:
-        was_repaired = actors[0] in self._repaired_at
-        if self.is_below(actors, COSTLY_CHECK_BYTES if was_repaired else MAX_CALL_DIGEST_BYTES):
-            return True
-        # Count first, because measuring that many bytes of small objects can take a second.
-        return is_due and self.is_quick_to_digest(actors) and self.is_below(actors, HUGE_SNAPSHOT_BYTES)
+    def _may_digest_call(self, actors: Actors) -> bool:
+        if actors[0] in self._repaired_at:  # only the digest of a single call shows which method is at fault
+            return self.is_below(actors, COSTLY_CHECK_BYTES)
+        if actors[0] in self._costly:  # measuring it again would take a caller's time
+            return False
+        return self.is_below(actors, MAX_CALL_DIGEST_BYTES) and all(map(self._measure_is_cheap, actors))
+
+    def _measure_is_cheap(self, actor: str) -> bool:
+        """Return whether an actor `is_cheap` now, and remember that."""
+        is_cheap = self.is_cheap(actor)
+        (self._costly.discard if is_cheap else self._costly.add)(actor)
+        return is_cheap
 
     def _await_follower(self, actors: Actors) -> None:
         """Hold back the results of the current slot until a follower has reproduced it."""
@@ -293,13 +311,10 @@ class Auditor(Follower):
                 outcome = self._audit_digest(actor, is_routine=False)
             else:
                 outcome = self._repair(request)
+        elif request.findings and self.is_user_actor(actor) is None:  # they also concern the other actors of its class
+            outcome = Outcome(findings=self._record_findings(request.findings))
         self._outcomes.append(outcome)
         return b""
-
-    def _is_slow_to_digest(self, actors: Actors) -> bool:
-        if self.is_below(actors, MAX_CALL_DIGEST_BYTES):
-            return False
-        return not (self.is_below(actors, COSTLY_CHECK_BYTES) and self.is_quick_to_digest(actors))
 
     def _deferred_outcome(self, actor: str) -> Outcome | None:
         deferred = self._deferred_digest
@@ -315,19 +330,21 @@ class Auditor(Follower):
     def _audit_digest(self, actor: str, is_routine: bool) -> Outcome | None:
         if is_routine and self.time < self._budget.available_ns:
             return None
-        is_slow = self.copies_in_background and self._is_slow_to_digest((actor,))
-        (self._slow_to_digest.add if is_slow else self._slow_to_digest.discard)(actor)
+        is_slow = not self._measure_is_cheap(actor) and self.copies_in_background
         if self._must_postpone_digest(actor, self.time, is_routine):
             return None
         self._unaudited.pop(actor, None)
         if is_slow and self._begin_background_digest(actor):
             return Outcome(format=DIGEST_FORMAT, digest_follows=True)
         with self._budget.spending(self.time):
-            return Outcome(state=state_digest(lambda: self.state_digest((actor,), True)), format=DIGEST_FORMAT)
+            digest = state_digest(lambda: self.state_digest((actor,), True))
+        if not digest:
+            self.check_copyable(actor)
+        return Outcome(state=digest, format=DIGEST_FORMAT)
 
     def _must_postpone_digest(self, actor: str, time_ns: int, is_routine: bool = True) -> bool:
         """Return whether a digest has to wait. Only one at a time runs in the background, within a budget."""
-        if actor not in self._slow_to_digest:
+        if actor not in self._costly or not self.copies_in_background:
             return self._is_digesting(actor)
         return self._deferred_digest is not None or (is_routine and time_ns < self._large_budget.available_ns)
 
@@ -343,9 +360,10 @@ class Auditor(Follower):
 
     def due_audits(self) -> Sequence[Audit] | None:
         now = self.current_moment().time_ns
-        audits = []
+        audits = self._audits_for(self._unlogged_findings().items())  # this replica made those trials as a follower
         for actor in self.verifier.take_undigested():  # the previous leader did not live to audit these
-            self._unaudited.setdefault(actor, 1)
+            self._unaudited[actor] = COMMANDS_PER_LARGE_AUDIT
+        is_waiting = bool(self.unverified) or (self.trials is not None and self.trials.is_pending)
         if self.unverified:
             self._follower_deadline_ns = self._follower_deadline_ns or now + FOLLOWER_WAIT_NS + 2 * (now - self.time)
             waiting = dict.fromkeys(actor for actors in self.unverified.values() for actor in actors)
@@ -358,7 +376,7 @@ class Auditor(Follower):
             elif deferred.is_ready:
                 audits.append(Audit(deferred.actor, DIGEST_RESULT))
         if now < self._budget.available_ns:
-            return audits if deferred or self._unaudited or self.unverified else None
+            return audits if deferred or self._unaudited or is_waiting else None
         has_postponed = False
         for actor, count in [*islice(self._unaudited.items(), 16 * MAX_AUDITS_AT_ONCE)]:
             if len(audits) >= MAX_AUDITS_AT_ONCE:
@@ -367,13 +385,17 @@ class Auditor(Follower):
                 del self._unaudited[actor]
             elif self._must_postpone_digest(actor, now):
                 has_postponed = True
-            elif count >= COMMANDS_PER_LARGE_AUDIT or (is_user_actor and self.is_below((actor,), COSTLY_CHECK_BYTES)):
+            elif count >= COMMANDS_PER_LARGE_AUDIT or (is_user_actor and not self.was_large(actor)):
                 audits.append(Audit(actor))
-        return audits if audits or deferred or has_postponed or self.unverified else None
+        return audits if audits or deferred or has_postponed or is_waiting else None
+
+    def _audits_for(self, findings: Iterable[tuple[Finding, str]]) -> list[Audit]:
+        """Return the audits that log the new findings of trials, and replace the calls that were tried by a state."""
+        return [Audit(actor, STATE, (each,)) for each, actor in findings if each.method not in self.findings]
 
     def receive_report(self, arguments: bytes) -> Sequence[Audit]:
         report = read_report(arguments)
-        audits = []
+        audits = self._audits_for(report.findings)
         self.verifier.varying |= dict.fromkeys(report.varying)
         self._may_vary = {names for each in report.differences.values() for names in each.varying}
         if not report.differences and report.slot:
@@ -385,7 +407,7 @@ class Auditor(Follower):
             if self.divergence_error((actor,)) or difference.slot <= repaired_at:
                 continue
             # A digest is cheaper than a repair, and may show that none is due.
-            if difference.varying and self._is_slow_to_digest((actor,)):
+            if difference.varying and not self.is_cheap(actor):
                 audits.append(Audit(actor, PROOF))
             else:
                 audits.append(Audit(actor, STATE, _findings_of(difference, is_small)))

@@ -1,4 +1,4 @@
-"""Decides which calls a leader checks to enforce a size limit, and which reads get a dry run.
+"""Decides which states are cheap enough for samples, and which calls a leader checks to enforce a size limit.
 
 To *check* a call is to pickle its actor before and after it (see `savepoint`). That takes time in proportion to the
 state. Besides the calls chosen here, the leader checks those that `Executor` samples or replicates by state.
@@ -10,17 +10,28 @@ from rayrdma.replication.consensus.interface import Call
 from rayrdma.replication.executor.budget import OVERHEAD_NS, TIME_DIVISOR
 from rayrdma.replication.executor.commands import COSTLY_CHECK_BYTES, MethodInfo
 from rayrdma.replication.serde.calls import NO_ARGUMENTS, error_in, largest_number
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.replication.state_machine.background_copy import INSTANCE_COST_BYTES, is_slow_to_check
 from rayrdma.replication.state_machine.unit import PICKLE_NS_PER_BYTE
 
 SIZE_MARGIN_BYTES = 1536
 """A call that may bring the state this close to its limit is checked."""
-CHEAP_CHECK_BYTES = 1 << 16
-"""The cost below which a read gets further dry runs after its first."""
+CHEAP_CHECK_BYTES = 1 << 18
+"""The cost below which callers wait for a sample, a dry run or a digest. Each then takes a few milliseconds."""
+
+
+def is_cheap(actor: ActorMachine) -> bool:
+    """Return whether an actor costs less than `CHEAP_CHECK_BYTES`. That is measured, up to this limit."""
+    max_bytes = CHEAP_CHECK_BYTES - INSTANCE_COST_BYTES * actor.outbox.pending_count
+    return max_bytes > 0 and not is_slow_to_check(actor.value, max_bytes)
 
 
 def may_multiply(info: MethodInfo, size: int, cost: int) -> bool:
     """Return whether a method has added much, compared with what was there, given the state's size and `copy_cost`."""
-    return 4 * info.bytes_per_call > (info.total_bytes if cost < COSTLY_CHECK_BYTES else size)
+    if cost < CHEAP_CHECK_BYTES:
+        return 4 * info.bytes_per_call > info.total_bytes
+    # Steady growth needs no costly check, because the estimate of the size follows it.
+    return info.may_accelerate and 4 * info.bytes_per_call > size
 
 
 def may_reach(info: MethodInfo, arguments: bytes, size: int, limit: int) -> bool:
@@ -43,14 +54,9 @@ def may_jump_past(info: MethodInfo, command: Call, size: int, cost: int, limit: 
 def record_check(info: MethodInfo, arguments: bytes, result: bytes, growth_bytes: int) -> None:
     """Record that a call has passed its check, and how much it has grown the state."""
     # Assume at least 1 byte, because a method that doubles the state adds nothing while the state is empty.
-    info.bytes_per_call = max(1, growth_bytes - len(arguments) + len(NO_ARGUMENTS))
+    added_bytes = max(1, growth_bytes - len(arguments) + len(NO_ARGUMENTS))
+    # One call shows no trend, so a second is checked only after a large first one.
+    info.may_accelerate = 4 * added_bytes > (5 * info.bytes_per_call or 4 * CHEAP_CHECK_BYTES)
+    info.bytes_per_call = added_bytes
     if not error_in(result):  # a call that has rejected its number says nothing about smaller ones
         info.number = max(info.number, 2 * largest_number(arguments))
-
-
-def needs_dry_run(calls: int, cost: int) -> bool:
-    """Return whether to try a read on a copy first, given how often it has been called, including this time.
-
-    A method may change the state only sometimes, so a cheap dry run is repeated whenever that count has doubled.
-    """
-    return calls.bit_count() <= 1 and cost < (COSTLY_CHECK_BYTES if calls == 1 else CHEAP_CHECK_BYTES)

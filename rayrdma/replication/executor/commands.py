@@ -19,7 +19,7 @@ from rayrdma.replication.state_machine.verifier import MethodNames
 
 NOT_EXECUTED = "was not executed"
 COSTLY_CHECK_BYTES = 1 << 20
-"""The state size in bytes from which a check, which pickles the state, is too slow to be a routine precaution."""
+"""The size in bytes from which a state is *large*: even in the background, it gets few digests and trials."""
 
 Actors: TypeAlias = tuple[str, ...]
 """The ids of some actors of one log. A stand-alone actor has the empty id."""
@@ -35,13 +35,15 @@ class MethodInfo:
         is_user_code: whether a user's class is involved, and not only primitives.
         is_read: whether the method is read-only, and is logged only to keep its order.
         is_declared: whether a stand-alone actor's method has ``@rayrdma.by_state``, or calls a method that has.
-        calls: how many calls the leader has executed since the last one that it rolled back.
-        next_sample: the value of ``calls`` from which a sample is due; 0 before the first.
-        changes_globals: whether the last checked call changed a global, which a trial would change again.
-        large_trials: how many calls any leader has tried on a state of `COSTLY_CHECK_BYTES` or more.
+        calls: how many calls any leader has executed since the last one that was rolled back.
+        changes_globals: whether the last watched call changed a global, which a trial would change again.
+        large_trials: how many calls were tried on a state of `COSTLY_CHECK_BYTES` or more.
+        needs_set_for_trial: whether a call has found the state too slow to pickle for a trial without a reason.
+        has_lost_trial: whether a trial in a fork has failed, so that this follower tries the next call itself.
         number: the largest integer argument that is known not to exceed an explicit ``state_bytes``.
         recheck_at_ns: the log time at which such a limit needs its next check.
         bytes_per_call: how much the last checked call grew the state, beyond the size of its arguments.
+        may_accelerate: whether that call added clearly more than the one that was checked before it.
         total_bytes: the estimated growth from all counted calls.
     """
 
@@ -51,16 +53,23 @@ class MethodInfo:
     is_read: bool = False
     is_declared: bool = False
     calls: int = 0
-    next_sample: int = 0
     changes_globals: bool = False
     large_trials: int = 0
+    needs_set_for_trial: bool = False
+    has_lost_trial: bool = False
     number: int = 0
     recheck_at_ns: int = 0
     bytes_per_call: int = 0
+    may_accelerate: bool = False
     total_bytes: int = 0
 
     def __post_init__(self) -> None:
         self.is_user_code = self.is_user_code and bool(self.names)
+
+    def count_call(self) -> None:
+        """Count a call that the leader executes, or that a follower replays."""
+        self.calls += 1
+        self.total_bytes += self.bytes_per_call
 
 
 class Attempt:
@@ -69,28 +78,39 @@ class Attempt:
     Attributes:
         actors: the actors that the command addresses.
         by_state: whether the call was known to be replicated by state before it ran.
-        is_sampled: whether the call is checked, tried and digested.
-        had_set: whether the state held a set before a sampled call, which may have emptied it.
+        is_due: whether the call is its method's first, second, fourth and so on.
+        is_sampled: whether it is due, and the leader checks it.
+        must_try: whether the leader also makes its trial, whatever that costs.
         result: its packed result.
         effect: why it is unfit for replay; empty if nothing has shown that.
         digest: returns the digest of the state after it, if a trial has cached that.
         clock_ns, other_results, has_dropped_inputs: as in `Execution`, where a check would overwrite them.
     """
 
-    had_set = False
+    is_sampled = must_try = False
     result: bytes
     effect: str
     clock_ns: int
     other_results: list[bytes]
     has_dropped_inputs: bool
 
-    def __init__(self, info: MethodInfo, actors: Actors, command: Call, by_state: bool, is_sampled: bool) -> None:
+    def __init__(self, info: MethodInfo, actors: Actors, command: Call, by_state: bool) -> None:
         self.info = info
         self.actors = actors
         self.command = command
         self.by_state = by_state
-        self.is_sampled = is_sampled
+        self.is_due = info.calls.bit_count() == 1
         self.digest: Callable[[], int] | None = None
+
+    @property
+    def may_be_tried(self) -> bool:
+        """Whether a restore would replay the call, and the user's code might then do something else."""
+        return self.info.is_user_code and not (self.by_state or self.info.is_read)
+
+    @property
+    def is_repeatable(self) -> bool:
+        """Whether the call, which has run, has done nothing that a trial would do again."""
+        return self.info.is_user_code and not (self.effect or self.has_dropped_inputs or self.info.changes_globals)
 
 
 class Replaced(Exception):

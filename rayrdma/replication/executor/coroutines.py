@@ -122,6 +122,9 @@ class CoroutineExecutor(StandAloneExecutor):
     def _has_costly_snapshot(self) -> bool:
         return self.machine.is_slow_to_check() or super()._has_costly_snapshot()
 
+    def _measure_cheapness(self) -> bool:
+        return super()._measure_cheapness() and not self.machine.is_slow_to_check()
+
     # Ticks
 
     def next_own_command(self) -> tuple[Command | None, float]:
@@ -284,7 +287,7 @@ class CoroutineExecutor(StandAloneExecutor):
     def _load(self, saved: SavedState) -> None:
         self.machine.install(saved.image, partial(load_state, saved.state, type(self.machine.value)), saved.outbox)
         self.size = saved.size
-        self._saved = None
+        self._on_changed()
         self._on_new_state()
 
     def _reproduces(self, command: Call, before: SavedState, expected: StateDigester) -> bool:
@@ -370,7 +373,7 @@ class CoroutineExecutor(StandAloneExecutor):
 
     def _undo_last_command(self) -> None:
         self.machine.undo_last_command()
-        self._saved = None
+        self._on_changed()
         self._on_new_state()
 
     def _prepare_tick_for_logging(self, scheduler: Scheduler, moment: Moment) -> None:
@@ -390,7 +393,7 @@ class CoroutineExecutor(StandAloneExecutor):
     def _force_base(self, moment: Moment, reason: str, aborts_latest: bool = False) -> None:
         with suppress(UsageError):
             self.machine.force_base(moment, reason, aborts_latest)
-        self._saved = None
+        self._on_changed()
 
     def export_state(self, actors: Actors) -> bytes:
         if self.machine.scheduler is not None and self._blockers():

@@ -7,16 +7,21 @@ leader's result. A replica that applies it waits for its own, so that it cannot 
 from __future__ import annotations
 
 from rayrdma.replication.consensus.interface import BackgroundCall
+from rayrdma.replication.serde.values import dump_state
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.verifier import Difference
 
 
 def digest_with_cost(machine: ActorMachine) -> bytes:
-    """Return an actor's digest and its assumed duration, as the result of a `DeferredDigest`'s background call."""
+    """Return an actor's digest, its assumed duration and the actor's size, as a `DeferredDigest`'s background call.
+
+    No call of a costly state may have been checked, so this also shows how much it has grown, and that it pickles.
+    """
+    size = sum(memoryview(piece).nbytes for piece in dump_state(machine.value)) + len(machine.outbox.snapshot())
     meter = machine.execution.digest_work
     before_ns = meter.total_ns
     digest = machine.digest()
-    return b"%d %d" % (digest, meter.total_ns - before_ns)
+    return b"%d %d %d" % (digest, meter.total_ns - before_ns, size)
 
 
 class DeferredDigest:
@@ -25,15 +30,24 @@ class DeferredDigest:
     Args:
         source: the call that computes the digest, or the digest itself.
         difference: what this replica had not reproduced of the actor when the digest began.
+        size_mark: the sessions' `size_mark` at that time.
     Attributes:
         work_ns: the assumed duration of the background call, once `result` has returned.
+        size: the size that the background call has measured, once `result` has returned; 0 if there is none.
     """
 
-    def __init__(self, source: BackgroundCall | int, actor: str, difference: Difference | None) -> None:
+    def __init__(
+        self,
+        source: BackgroundCall | int,
+        actor: str,
+        difference: Difference | None,
+        size_mark: tuple[int, int] = (0, 0),
+    ) -> None:
         self._source = source
         self.actor = actor
         self.difference = difference
-        self.work_ns = 0
+        self.size_mark = size_mark
+        self.work_ns = self.size = 0
 
     @property
     def is_ready(self) -> bool:
@@ -48,5 +62,5 @@ class DeferredDigest:
         output = source.result()
         if not output:
             return 0
-        digest, self.work_ns = map(int, output.split())
+        digest, self.work_ns, self.size = map(int, output.split())
         return digest

@@ -20,15 +20,16 @@ What users can rely on as a result:
     G4  If an unchecked call leaves a state that cannot be pickled, a later call can repair it. Until then, snapshots
         hold an earlier state with the commands since, other writes are refused, and timers wait.
 
-The leader *samples* a method's calls 1, 2, 4 and so on: it checks them against a savepoint, tries them on a copy, and
-digests their state. That schedule limits its own cost. All other digests have a budget (see `auditor`).
+A method's calls 1, 2, 4 and so on are *due*. If the state is cheap, the leader *samples* them: it checks them against a
+savepoint, tries them on a copy, and digests their state. Otherwise it leaves the trial to the followers (see
+`follower_trials`), and the digest to an audit (see `auditor`).
 """
 
 from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import nullcontext, suppress
 from functools import cache, partial
 from typing import Any
 
@@ -45,6 +46,7 @@ from rayrdma.replication.consensus.entries import (
     MemorySet,
     Outcome,
     Request,
+    Sample,
 )
 from rayrdma.replication.consensus.interface import (
     ACCEPT_STATE,
@@ -66,10 +68,12 @@ from rayrdma.replication.executor.commands import (
     describe_copying,
     refusal,
     refusal_after_io,
+    watch_class,
 )
 from rayrdma.replication.executor.savepoint import Savepoint
 from rayrdma.replication.executor.trial import TRIAL_DIFFERS
 from rayrdma.replication.serde.calls import NO_ARGUMENTS, error_in, pack, pack_exception
+from rayrdma.replication.serde.refusals import warn_safely
 from rayrdma.replication.serde.sets import has_own_set
 from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES
 from rayrdma.replication.state_machine.execution import THREAD_REMEDY, StrayThreads
@@ -78,8 +82,6 @@ from rayrdma.replication.state_machine.step_inputs import weight_of
 
 MAX_SHARED_SLOT_STATE_BYTES = 1 << 12
 """A method that has logged a larger state than this gets a slot to itself, so that a batch never holds many states."""
-REPEATED_TRIAL_BYTES = 8 << 20
-"""How much large state a method's trials cover after its first, which may not have used the set."""
 LEFT_THREAD = f"it left a thread running that can change the state outside the log; {THREAD_REMEDY}"
 MIN_COST_AGE_NS, COST_AGE_NS_PER_BYTE = 250_000_000, 4000
 
@@ -97,8 +99,6 @@ class Executor(Auditor):
     """
 
     executes_first = True
-    max_first_sample_bytes = COSTLY_CHECK_BYTES
-    """The state size below which a method's first call is always sampled."""
     planner: Planner | None = None
     """The planner of the current term, if the actor has an event loop."""
 
@@ -111,7 +111,8 @@ class Executor(Auditor):
         self._logs_large_states: set[str] = set()  # method names, without an actor id
         self._replacements: dict[int, Replaced] = {}  # by position in that batch
         self._needs_state = False  # whether the running command did something that only the leader can know
-        self._is_slow, self._cost_expiry_ns = False, 0  # the result of `is_slow_to_copy`, and until when it holds
+        self._is_slow = False  # the last measurement of `is_slow_to_copy`
+        self._size_when_slow = self._cost_expiry_ns = 0  # the size at that measurement, and when a False expires
 
     @abstractmethod
     def admit(self, call: tuple[MethodInfo, Actors] | None, command: Call) -> bool:
@@ -124,12 +125,8 @@ class Executor(Auditor):
         """Return a savepoint if this call is sampled, is replicated by state, or may exceed a size limit."""
 
     @abstractmethod
-    def is_cheap_to_copy(self, actor: str) -> bool:
-        """Return whether an actor's `copy_cost` was below `COSTLY_CHECK_BYTES` when it was last pickled."""
-
-    @abstractmethod
-    def instance_of(self, actor: str) -> Any:
-        """Return an actor's instance, or None if it is not loaded."""
+    def class_of(self, actor: str) -> type:
+        """Return the class of an actor whose call has been admitted."""
 
     @abstractmethod
     def is_uncopyable(self, actors: Actors) -> bool:
@@ -144,9 +141,12 @@ class Executor(Auditor):
         """Return whether a snapshot is enough work for the background now, whatever its size."""
 
     def is_slow_to_copy(self) -> bool:
-        if self.copies_in_background and self.time >= self._cost_expiry_ns:
+        # A stale True costs at most a fork, which is less than the measurement.
+        is_known = self.size > self._size_when_slow // 2 if self._is_slow else self.time < self._cost_expiry_ns
+        if self.copies_in_background and not is_known:
             with self.working("a snapshot"):
                 self._is_slow = self._has_costly_snapshot()
+            self._size_when_slow = self.size
             self._cost_expiry_ns = self.time + estimate_lifetime_ns(min(self.size, MIN_BACKGROUND_BYTES))
         return self._is_slow
 
@@ -262,12 +262,18 @@ class Executor(Auditor):
         attempt = self._begin(call, command)
         must_check = attempt.by_state or info.method in self._host.checked_methods
         savepoint = self.savepoint(info, actors, command, must_check, attempt.is_sampled)
-        self._run(attempt, is_checked=savepoint is not None)
+        if attempt.is_due and savepoint is None and info.is_user_code and info.method != TRANSACTION:
+            self._run_and_watch_class(attempt)
+        else:
+            self._run(attempt, is_checked=savepoint is not None)
         if savepoint is not None or self._execution.has_started_thread:
             self._check(attempt, savepoint)
         if savepoint is not None and attempt.is_sampled:
             self._try(attempt, savepoint)
-        return attempt.result, self._record(attempt)
+        outcome = self._record(attempt)
+        if outcome is not None and (attempt.is_due or savepoint is not None):
+            outcome = self._with_sample(outcome, attempt)
+        return attempt.result, outcome
 
     def _begin(self, call: tuple[MethodInfo, Actors], command: Call) -> Attempt:
         """Admit a call, and decide whether it is replicated by state, and whether it is sampled."""
@@ -277,36 +283,30 @@ class Executor(Auditor):
         is_declared = self.admit(call, command)
         wants_state = is_declared or ((bool(self.findings) or self.may_verify) and self._is_by_state(info, actors))
         by_state = wants_state and self.may_log_state(info)
-        info.calls += 1
-        info.total_bytes += info.bytes_per_call
-        is_sampled = info.calls >= info.next_sample and self._takes_sample(info, actors, by_state)
-        attempt = Attempt(info, actors, command, by_state, is_sampled)
-        if is_sampled and info.is_user_code:
-            attempt.had_set = self._holds_set(actors)
+        info.count_call()
+        attempt = Attempt(info, actors, command, by_state)
+        if attempt.is_due and info.method != TRANSACTION:  # a transaction is checked when it commits
+            attempt.is_sampled = self._measure_is_cheap(actors[0])
+            if self._makes_costly_trial(attempt):
+                if attempt.is_sampled:  # the call may make the state costly, and empty the set
+                    attempt.must_try = has_own_set(self.instance_of(actors[0]))
+                else:
+                    attempt.is_sampled = attempt.must_try = self._takes_trial(info, actors, command)
         return attempt
 
-    def _takes_sample(self, info: MethodInfo, actors: Actors, by_state: bool) -> bool:
-        """Return whether to sample a call for which that is due, and schedule the next sample."""
-        if info.method == TRANSACTION:  # it is checked when it commits
-            return False
-        is_first = not info.next_sample
-        is_cheap = self.is_cheap_to_copy(actors[0])
-        info.next_sample = 2 * info.calls
-        is_small = self.is_below(actors, self.max_first_sample_bytes if is_first else COSTLY_CHECK_BYTES)
-        if is_small and (is_first or is_cheap):
-            return True
-        if by_state or info.is_read or not info.is_user_code:
-            return False
-        if info.large_trials and not self.is_below(actors, REPEATED_TRIAL_BYTES // info.large_trials):
-            return False
-        return self._holds_set(actors)
+    def _makes_costly_trial(self, attempt: Attempt) -> bool:
+        """Return whether a call's trial cannot be left to followers: there are none, or its result must be verified."""
+        return attempt.may_be_tried and (not self._host.has_trying_followers or self.must_verify(attempt.actors))
 
-    def _holds_set(self, actors: Actors) -> bool:
-        """Return whether a costly state is worth a trial.
-
-        Followers share the leader's order of sets, so only a trial shows what a restore would do with them.
-        """
-        return has_own_set(self.instance_of(actors[0]))
+    def _run_and_watch_class(self, attempt: Attempt) -> None:
+        """Execute a call that is due but has no savepoint, and warn if it changes a global or a class attribute."""
+        check_class = watch_class(self.class_of(attempt.actors[0]), attempt.info)
+        self._run(attempt, is_checked=False)
+        try:
+            check_class()
+        except UsageError as error:  # the call cannot be rolled back
+            attempt.info.changes_globals = True
+            warn_safely(str(error))
 
     def _run(self, attempt: Attempt, is_checked: bool) -> None:
         """Execute a call, and record what it has done."""
@@ -316,7 +316,7 @@ class Executor(Auditor):
         execution.other_results = []
         self._needs_state = False
         # This costs the same at any size, so it keeps to the schedule even if the samples do not.
-        is_watched = (is_checked or attempt.info.calls.bit_count() == 1) and attempt.info.is_user_code
+        is_watched = (is_checked or attempt.is_due) and attempt.info.is_user_code
         has_written = self._host.watch_writes() if is_watched else None
         attempt.result = self.run(attempt.command)
         if has_written is not None and has_written() and not execution.effect:
@@ -347,19 +347,27 @@ class Executor(Auditor):
             raise
 
     def _try(self, attempt: Attempt, savepoint: Savepoint[Any]) -> None:
-        """Repeat a sampled call on a copy, unless that would repeat an effect."""
-        info = attempt.info
-        if attempt.effect or attempt.has_dropped_inputs or info.changes_globals or not info.is_user_code:
+        """Repeat a sampled call on a copy, unless that would repeat an effect, or the call has made it costly."""
+        if not attempt.is_repeatable:
+            return
+        is_affordable = attempt.must_try or self._measure_is_cheap(attempt.actors[0])
+        if not is_affordable and self._makes_costly_trial(attempt):
+            is_affordable = self._takes_trial(attempt.info, attempt.actors, attempt.command)
+        if not is_affordable:
             return
         is_large = not self.is_below(attempt.actors, COSTLY_CHECK_BYTES)
-        if is_large and not (attempt.had_set or self._holds_set(attempt.actors)):
-            return
-        info.large_trials += is_large
         attempt.digest = cache(partial(state_digest, partial(self.state_digest, attempt.actors, False)))
         # A huge state is not loaded by its check. If it does not load, its next stored snapshot reports that.
         with suppress(Exception) if is_large else nullcontext():
             if not savepoint.reproduces(attempt.digest):
                 attempt.effect = TRIAL_DIFFERS
+
+    def _with_sample(self, outcome: Outcome, attempt: Attempt) -> Outcome:
+        """Return an outcome with what the next leader should know about the method."""
+        info = attempt.info
+        is_untried = attempt.is_due and attempt.digest is None and attempt.may_be_tried and attempt.is_repeatable
+        needs_trial = is_untried and not (outcome.new_state or outcome.actors or info.method == TRANSACTION)
+        return replace(outcome, sample=Sample(info.calls, info.bytes_per_call, self.size, needs_trial))
 
     def _record(self, attempt: Attempt) -> Outcome | None:
         """Return the outcome of a call that has passed its checks, with the state if it cannot be replayed."""
@@ -441,10 +449,6 @@ class Executor(Auditor):
             self._execution.threads = []  # without a rollback, it refers to the state until it wakes up
             return pack_exception(UsageError(f"a read-only method has failed, because {LEFT_THREAD}"))
         return result
-
-    def inspecting(self, actor: str) -> AbstractContextManager[None]:
-        """Return a context in which a hang or a crash is blamed on an actor, although its method has returned."""
-        return nullcontext()
 
     def _record_copy(self, info: MethodInfo, size: int) -> None:
         """Record the size of the state that a call has logged, and warn once if that makes its method slow."""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import nullcontext
-from functools import partial
+from contextlib import AbstractContextManager, nullcontext
+from functools import cache, partial
 from typing import Any
 from zlib import crc32
 
@@ -13,21 +13,35 @@ import msgspec
 
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import ENCODE, Record
-from rayrdma.replication.consensus.entries import DIGEST_RESULT, Audit, Batch, Command, Finding, MemorySet, Outcome
+from rayrdma.replication.consensus.entries import (
+    DIGEST_RESULT,
+    Audit,
+    Batch,
+    Command,
+    Finding,
+    MemorySet,
+    Outcome,
+    Sample,
+)
 from rayrdma.replication.consensus.expired_sessions import ExpiredSessions
 from rayrdma.replication.consensus.formats import FORMAT_WITH_CALLS, FORMAT_WITH_OUTCOMES
-from rayrdma.replication.consensus.interface import BackgroundCall, Moment
+from rayrdma.replication.consensus.interface import BackgroundCall, Call, Moment
 from rayrdma.replication.consensus.sessions import Sessions
-from rayrdma.replication.executor.commands import Actors, MethodInfo
+from rayrdma.replication.executor.commands import COSTLY_CHECK_BYTES, Actors, MethodInfo
 from rayrdma.replication.executor.deferred_digest import DeferredDigest
+from rayrdma.replication.executor.follower_trials import FollowerTrials, Verdict
 from rayrdma.replication.serde.array_digests import old_array_digests
 from rayrdma.replication.serde.calls import pack_exception
+from rayrdma.replication.serde.sets import has_own_set
+from rayrdma.replication.state_machine.background_copy import is_slow_to_pickle
 from rayrdma.replication.state_machine.execution import Execution
-from rayrdma.replication.state_machine.outcomes import first_error, state_digest
+from rayrdma.replication.state_machine.outcomes import StateDigester, first_error, state_digest
 from rayrdma.replication.state_machine.step_inputs import weight_of
 from rayrdma.replication.state_machine.verifier import Difference, MethodNames, Replayed, Verifier
 
 MAX_FINDINGS = 256
+REPEATED_TRIAL_BYTES = 8 << 20
+"""How much large state a method's trials cover after its first, which may not have used the set."""
 LOST_RESULT = pack_exception(
     EnvironmentProblem(
         "the call was executed, but its result was lost with the leader, and its method is not repeatable"
@@ -46,11 +60,18 @@ class Report(Record, frozen=True):
         slot: if there are no differences, the follower has reproduced the log up to this slot.
         differences: the actors for which the follower needs the leader's state, by actor id.
         varying: the methods whose results differ between replicas although the states are equal.
+        findings: what the follower's trials have found, each with the id of its actor.
     """
 
     slot: int
     differences: dict[str, Difference]
     varying: tuple[MethodNames, ...] = ()
+    findings: tuple[tuple[Finding, str], ...] = ()
+
+    @property
+    def needs_action(self) -> bool:
+        """Whether the follower repeats this report until the leader has logged a state."""
+        return bool(self.differences or self.findings)
 
 
 class Follower(Sessions, ABC):
@@ -59,6 +80,7 @@ class Follower(Sessions, ABC):
     Attributes:
         verifier: what this replica has not reproduced.
         findings: why each method that is unfit for replay is so, by the method's name.
+        trials: None, unless this replica makes the trials that a leader leaves to its followers.
         unchecked_errors: by call name, the first error of each method that raised in a batch without outcomes.
     """
 
@@ -72,6 +94,7 @@ class Follower(Sessions, ABC):
         self.verifier = Verifier()
         self._expired_sessions = ExpiredSessions()
         self.findings: dict[str, str] = {}
+        self.trials: FollowerTrials | None = None
         self.unchecked_errors: dict[str, str] = {}
         self._execution: Execution = machine.execution
         self._execution.log_time_ns = lambda: max(self.current_time_ns(), self.time, self.clock_ns)
@@ -106,6 +129,28 @@ class Follower(Sessions, ABC):
     def must_verify(self, actors: Actors) -> bool:
         """Return whether any of these actors has ``verify=True``."""
 
+    @abstractmethod
+    def instance_of(self, actor: str) -> Any:
+        """Return an actor's instance, or None if it is not loaded."""
+
+    @abstractmethod
+    def is_below(self, actors: Actors, max_bytes: int) -> bool:
+        """Return whether the states of some actors together are smaller than ``max_bytes``.
+
+        The result may come from an estimate, or from an earlier measurement.
+        """
+
+    @abstractmethod
+    def copy_for_trial(self, info: MethodInfo, actor: str, command: Call) -> Callable[[StateDigester], bool]:
+        """Pickle an actor before a command. Return the function that tries it afterwards, as `Savepoint` does."""
+
+    def inspecting(self, actor: str) -> AbstractContextManager[None]:
+        """Return a context in which a hang or a crash is blamed on an actor, although none of its methods runs."""
+        return nullcontext()
+
+    def adopt_size(self, mark: tuple[int, int], size: int) -> None:
+        """Adopt the size of the state at a `size_mark`, which another process has measured."""
+
     def take_participants(self) -> Actors:
         """Return the actors that the transactions of the last command have changed."""
         return ()
@@ -137,7 +182,12 @@ class Follower(Sessions, ABC):
         stored = self._next_outcome()
         call = self.describe(method, arguments)
         self._execution.clock_ns = 0
+        if call is not None:
+            call[0].count_call()
         if stored is not None:
+            if stored.sample is not None and call is not None:
+                call[0].calls = stored.sample.calls
+                call[0].bytes_per_call = stored.sample.bytes_per_call
             if stored.clock_ns or stored.findings or stored.new_state:
                 self._adopt(stored)
             if self.may_verify and call is not None and self.must_verify(call[1] + stored.actors):
@@ -154,7 +204,10 @@ class Follower(Sessions, ABC):
                 self.size += weight_of(stored.inputs)
         self._execution.cursor = None
         self._execution.other_results = []
-        result = self.machine.call(method, arguments, moment)
+        if stored is not None and call is not None and (stored.sample is not None or call[0].has_lost_trial):
+            result = self._replay_sample(call, stored.sample, (method, arguments, moment))
+        else:
+            result = self.machine.call(method, arguments, moment)
         participants = self.take_participants()
         if self._execution.unreproduced:
             self.verifier.differences = self.take_rollback_differences() | self.verifier.differences
@@ -176,6 +229,48 @@ class Follower(Sessions, ABC):
         if self._expected is None and (error := first_error(info.method, result)):
             self.unchecked_errors.setdefault(self.call_label(info, addressed), error)
         return result
+
+    def _replay_sample(self, call: tuple[MethodInfo, Actors], sample: Sample | None, command: Call) -> bytes:
+        """Replay a command for which a trial may be due, and return its result."""
+        info, actors = call
+        is_due = info.has_lost_trial or (sample is not None and sample.needs_trial)
+        may_try = actors[0] not in self.verifier.differences and not self.is_deferred(actors[0])
+        if self.trials is not None and is_due and may_try:
+            result = self._replay_with_trial(self.trials, info, actors, command)
+        else:
+            result = self.machine.call(*command)
+        if sample is not None:
+            self.size = sample.size
+        return result
+
+    def _replay_with_trial(self, trials: FollowerTrials, info: MethodInfo, actors: Actors, command: Call) -> bytes:
+        run = partial(self.machine.call, *command)
+        if not (info.has_lost_trial or self._takes_trial(info, actors, command)):
+            return run()
+
+        def copy_state() -> Verdict:
+            expected = cache(partial(state_digest, partial(self.state_digest, actors, False)))
+            return partial(self.copy_for_trial(info, actors[0], command), expected)
+
+        return trials.replay(info, actors[0], copy_state, run)
+
+    def _takes_trial(self, info: MethodInfo, actors: Actors, command: Call) -> bool:
+        """Return whether a call that is due deserves a trial, although its state is not cheap. If so, count it.
+
+        Followers share the leader's order of sets, so only a trial shows what a restore would do with them.
+        """
+        instance = self.instance_of(actors[0])
+        growth_bytes = info.bytes_per_call + len(command[1])
+        with self.inspecting(actors[0]):
+            if growth_bytes < COSTLY_CHECK_BYTES and self.is_below(actors, COSTLY_CHECK_BYTES):
+                if info.calls > 1 and not info.needs_set_for_trial:
+                    info.needs_set_for_trial = is_slow_to_pickle(instance)
+                return info.calls == 1 or not info.needs_set_for_trial or has_own_set(instance)
+            if info.large_trials and not self.is_below(actors, REPEATED_TRIAL_BYTES // info.large_trials):
+                return False
+            has_set = has_own_set(instance)
+        info.large_trials += has_set
+        return has_set
 
     def _abandon_own_execution(self, accepted: Outcome) -> None:
         """Give up what an accepted state lacks. This applies even to a replica that has reproduced every call."""
@@ -276,7 +371,7 @@ class Follower(Sessions, ABC):
         self._background_digest_failed = False
         call = None if has_failed else self.digest_in_background(actor)
         if call is not None:
-            self._deferred_digest = DeferredDigest(call, actor, self.verifier.differences.get(actor))
+            self._deferred_digest = DeferredDigest(call, actor, self.verifier.differences.get(actor), self.size_mark())
         return call is not None
 
     def _take_deferred_digest(self) -> int:
@@ -286,6 +381,8 @@ class Follower(Sessions, ABC):
         if deferred is None:
             return 0
         self._background_digest_failed = not (digest := deferred.result())
+        if deferred.size:
+            self.adopt_size(deferred.size_mark, deferred.size)
         return digest
 
     def _adopt(self, outcome: Outcome) -> None:
@@ -312,6 +409,17 @@ class Follower(Sessions, ABC):
     def forget_findings(self, prefix: str) -> None:
         """Forget the findings about the methods whose names have this prefix, because their class was upgraded."""
         self.findings = {name: why for name, why in self.findings.items() if not name.startswith(prefix)}
+        if self.trials is not None:
+            self.trials.forget(prefix)
+
+    def _unlogged_findings(self) -> dict[Finding, str]:
+        """Return what this replica's trials have found and the log lacks, each with the id of its actor."""
+        trials = self.trials
+        if trials is None or not trials.is_pending:
+            return {}
+        trials.poll()
+        trials.findings = {each: actor for each, actor in trials.findings.items() if each.method not in self.findings}
+        return trials.findings
 
     def cached_result(self, command: Command) -> bytes | None:
         """Return the cached result of a command, or None if the leader may have a different one."""
@@ -326,8 +434,9 @@ class Follower(Sessions, ABC):
         """Return what the leader must learn from this replica, given its last report that had no differences."""
         verifier = self.verifier
         slot = previous.slot if self._unchecked else self._awaited_slot
-        if verifier.differences or slot > previous.slot or len(verifier.varying) > len(previous.varying):
-            return Report(slot, dict(verifier.differences), (*verifier.varying,))
+        findings = self._unlogged_findings()
+        if verifier.differences or findings or slot > previous.slot or len(verifier.varying) > len(previous.varying):
+            return Report(slot, dict(verifier.differences), (*verifier.varying,), (*findings.items(),))
         return None
 
     def on_installed(self, slot: int) -> None:

@@ -29,7 +29,7 @@ from rayrdma.replication.consensus.interface import (
 )
 from rayrdma.replication.consensus.sessions import replaced
 from rayrdma.replication.executor.auditor import Host
-from rayrdma.replication.executor.check_policy import CHEAP_CHECK_BYTES, needs_dry_run
+from rayrdma.replication.executor.check_policy import CHEAP_CHECK_BYTES, is_cheap
 from rayrdma.replication.executor.commands import (
     COSTLY_CHECK_BYTES,
     Actors,
@@ -43,6 +43,7 @@ from rayrdma.replication.executor.deferred_digest import digest_with_cost
 from rayrdma.replication.executor.executor import Executor
 from rayrdma.replication.executor.member_checks import (
     TOO_LARGE_REASON,
+    CheckedMember,
     MemberChecks,
     is_oversized,
     missing_module_refusal,
@@ -64,11 +65,17 @@ from rayrdma.replication.pools.pool_machine import (
     Pool,
 )
 from rayrdma.replication.serde.calls import error_in, may_import, pack, pack_exception
-from rayrdma.replication.serde.digest import is_quick_to_digest
 from rayrdma.replication.serde.values import load
+from rayrdma.replication.state_machine.background_copy import copy_cost
 from rayrdma.replication.state_machine.methods import by_state_methods
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
-from rayrdma.replication.state_machine.outcomes import ReplayDiffers, call_name, method_names, read_outcomes
+from rayrdma.replication.state_machine.outcomes import (
+    ReplayDiffers,
+    StateDigester,
+    call_name,
+    method_names,
+    read_outcomes,
+)
 
 MAX_KNOWN_METHODS = 4096
 
@@ -77,7 +84,6 @@ class PoolExecutor(Executor):
     """The sessions of a pool."""
 
     audits_primitives = False
-    max_first_sample_bytes = MAX_MEMBER_BYTES  # a member's mistake would harm its neighbours too
 
     def __init__(
         self, pool: Pool, max_sessions: int, memories: MemorySet, cache_bytes: int, eviction_slots: int, host: Host
@@ -97,7 +103,7 @@ class PoolExecutor(Executor):
     def _forget_member(self, actor_id: str) -> None:
         self.verifier.reset((actor_id,))
         self._unchecked.discard(actor_id)
-        self._slow_to_digest.discard(actor_id)
+        self._costly.discard(actor_id)
         if self._is_digesting(actor_id):
             self._deferred_digest = None
         for table in self._unaudited, self._repaired_at:
@@ -123,7 +129,7 @@ class PoolExecutor(Executor):
     def _has_costly_snapshot(self) -> bool:
         return self._pool.is_slow_to_pickle
 
-    def _fork(self, function: Callable[[], bytes]) -> BackgroundCall | None:
+    def _fork(self, function: Callable[[], bytes], is_paused: bool = False) -> BackgroundCall | None:
         pool = self._pool
 
         def without_markers() -> bytes:  # they are in shared memory, and describe the parent process
@@ -135,7 +141,7 @@ class PoolExecutor(Executor):
             finally:
                 pool.markers = markers
 
-        return super()._fork(without_markers)
+        return super()._fork(without_markers, is_paused)
 
     # Access to the members
 
@@ -192,9 +198,8 @@ class PoolExecutor(Executor):
     def is_uncopyable(self, actors: Actors) -> bool:
         return any(record.since for record in self._records(actors))
 
-    def is_cheap_to_copy(self, actor: str) -> bool:
-        member = self._pool.loaded.get(actor)
-        return member is None or member.cost + member.unsaved_bytes < COSTLY_CHECK_BYTES
+    def class_of(self, actor: str) -> type:
+        return self._pool.loaded[actor].use_modules()
 
     def is_user_actor(self, actor: str) -> bool | None:
         record = self._pool.records.get(actor)
@@ -244,9 +249,27 @@ class PoolExecutor(Executor):
             return nullcontext()
         return self._pool.pickling(member, LOAD_MEMBER_TIMEOUT_S)
 
-    def is_quick_to_digest(self, actors: Actors) -> bool:
-        members = filter(None, map(self._pool.loaded.get, actors))
-        return all(self._inspect(member, partial(is_quick_to_digest, member.value)) for member in members)
+    def was_large(self, actor: str) -> bool:
+        return not self.is_below((actor,), COSTLY_CHECK_BYTES)
+
+    def is_cheap(self, actor: str) -> bool:
+        member = self._pool.loaded.get(actor)
+        if member is None or actor in self._pool.markers.suspects:  # a suspect's code must not run here
+            return all(copy_cost(record.state) < CHEAP_CHECK_BYTES for record in self._records((actor,)))
+        return bool(self._inspect(member, partial(is_cheap, member)))
+
+    def check_copyable(self, actor: str) -> None:
+        if (member := self._pool.loaded.get(actor)) is not None:
+            self._pool.pack(member)
+
+    def copy_for_trial(self, info: MethodInfo, actor: str, command: Call) -> Callable[[StateDigester], bool]:
+        member = self._pool.load_member(actor)
+        assert member is not None
+        subject = CheckedMember(self._checks, self._pool, member, None, self._limit)
+        before = subject.save(is_for_log=False)
+        if before.error:
+            raise before.error
+        return partial(subject.reproduces, (info.method, *command[1:]), before.state)
 
     def digest_in_background(self, actor: str) -> BackgroundCall | None:
         if (member := self._pool.loaded.get(actor)) is None or member.record.leaves:
@@ -459,8 +482,7 @@ class PoolExecutor(Executor):
             return pack_exception(fatal_call_error(call_name(record.kind, called), reason, is_pooled=True))
         calls = self._read_counts[record.key + called] = self._read_counts.get(record.key + called, 0) + 1
         refused_before = pool.refused_reads
-        # A dry run counts towards the read's deadline, so a pool makes only cheap ones.
-        is_dry_run = needs_dry_run(calls, record.size) and record.size < CHEAP_CHECK_BYTES
+        is_dry_run = calls.bit_count() == 1 and self.is_cheap(actor_id)
         result = pool.read(method, arguments, is_dry_run)
         if self._step_down_error is not None:
             raise self._step_down_error

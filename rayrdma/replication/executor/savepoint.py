@@ -107,5 +107,5 @@ class Savepoint(Generic[S]):
 
     def roll_back(self) -> None:
         """Undo the command. The method's next call is checked too."""
-        self._info.calls = self._info.next_sample = 0
+        self._info.calls = 0
         self._subject.return_to(self._before)

@@ -38,7 +38,6 @@ from rayrdma.replication.consensus.snapshots import RENEWAL_SIZE_FACTOR
 from rayrdma.replication.coroutines.image import Image
 from rayrdma.replication.executor import check_policy
 from rayrdma.replication.executor.auditor import Host
-from rayrdma.replication.executor.check_policy import CHEAP_CHECK_BYTES
 from rayrdma.replication.executor.commands import (
     COSTLY_CHECK_BYTES,
     Actors,
@@ -59,7 +58,6 @@ from rayrdma.replication.serde.calls import (
     may_import,
     pack_exception,
 )
-from rayrdma.replication.serde.digest import is_quick_to_digest
 from rayrdma.replication.serde.finalizers import FINALIZER_TIMEOUT_S
 from rayrdma.replication.serde.instance import load_state, pack_loadable_state, pack_state
 from rayrdma.replication.serde.state import is_smaller
@@ -77,6 +75,8 @@ from rayrdma.version import DIGEST_FORMAT
 ITSELF: Actors = ("",)
 SLOW_SNAPSHOT_BYTES = RENEWAL_SIZE_FACTOR * MIN_BACKGROUND_BYTES
 """A snapshot that is as much work as this size of built-in values is taken in the background."""
+MIN_SLOW_SNAPSHOT_BYTES = 1 << 16
+"""A smaller state is never that much work, so it need not be measured."""
 OUTBOX_BOOKKEEPING = frozenset({OUTBOX_PREFIX, OUTBOX_PREFIX + REPLY})
 MAX_KNOWN_METHODS = 1024
 
@@ -123,6 +123,7 @@ class StandAloneExecutor(Executor):
         self.size = len(host.initial_state)
         self._methods: dict[str, tuple[MethodInfo, Actors]] = {}
         self._cost = 0  # the last savepoint's `copy_cost`
+        self._is_cheap: bool | None = None  # None until that is measured for the current state
         self._read_counts: dict[str, int] = {}
         self._saved: SavedState | None = None  # the current state, if it was pickled for the log after the last command
         self._at_least: tuple[int, int] = 0, 0  # a size that the state was found to reach, and until when to assume so
@@ -151,8 +152,11 @@ class StandAloneExecutor(Executor):
     def is_uncopyable(self, actors: Actors) -> bool:
         return self.machine.is_uncopyable
 
-    def is_cheap_to_copy(self, actor: str) -> bool:
-        return max(self._cost, self._at_least[0]) < COSTLY_CHECK_BYTES
+    def class_of(self, actor: str) -> type:
+        return self.actor_class()
+
+    def adopt_size(self, mark: tuple[int, int], size: int) -> None:
+        self.record_earlier_size(mark, size)
 
     def is_user_actor(self, actor: str) -> bool | None:
         return None if actor else not type(self.machine.value).__module__.startswith("rayrdma.")
@@ -161,8 +165,20 @@ class StandAloneExecutor(Executor):
         self.machine.forget_calls()
         return self.machine.digest()
 
-    def is_quick_to_digest(self, actors: Actors) -> bool:
-        return is_quick_to_digest(self.machine.value)
+    def is_cheap(self, actor: str) -> bool:
+        if self._is_cheap is None:
+            self._is_cheap = self._measure_cheapness()
+        return self._is_cheap
+
+    def _measure_cheapness(self) -> bool:
+        return check_policy.is_cheap(self.machine)
+
+    def was_large(self, actor: str) -> bool:
+        return self._measured_size >= COSTLY_CHECK_BYTES
+
+    def check_copyable(self, actor: str) -> None:
+        with suppress(UsageError):
+            self.snapshot()
 
     def exempt_from_rollbacks(self, actors: Actors) -> None:
         self.machine.forget_calls(may_fork=True)
@@ -203,7 +219,13 @@ class StandAloneExecutor(Executor):
         saved = SavedState(state, machine.outbox.snapshot(), None, self._retained_bytes())
         self.record_size(saved.size)
         self._cost = copy_cost(saved.state) + len(saved.outbox)
+        if self._cost >= check_policy.CHEAP_CHECK_BYTES:
+            self._is_cheap = False
         return saved
+
+    def _on_changed(self) -> None:
+        """Forget what was measured or pickled of the state."""
+        self._saved = self._is_cheap = None
 
     def _retained_bytes(self) -> int:
         return 0
@@ -239,7 +261,7 @@ class StandAloneExecutor(Executor):
     def _load(self, saved: SavedState) -> None:
         self.machine.replace_state(load_state(saved.state, type(self.machine.value)), Outbox(saved.outbox))
         self.size = saved.size
-        self._saved = None
+        self._on_changed()
 
     def _reproduces(self, command: Call, before: SavedState, expected: StateDigester) -> bool:
         """Return whether a command that has just run leaves the same state on a copy of the state before it."""
@@ -247,6 +269,9 @@ class StandAloneExecutor(Executor):
         value = load_state(before.state, type(self.machine.value))
         copy = copy_for_trial(machine, value, before.outbox, isinstance(machine, AtomicMachine))
         return reproduces(machine, command, copy, expected)
+
+    def copy_for_trial(self, info: MethodInfo, actor: str, command: Call) -> Callable[[StateDigester], bool]:
+        return partial(self._reproduces, command, self._save()._replace(image=self._savepoint_image()))
 
     def export_state(self, actors: Actors) -> bytes:
         try:
@@ -264,7 +289,7 @@ class StandAloneExecutor(Executor):
     def restore_extra_state(self, data: bytes) -> None:
         super().restore_extra_state(data)
         self._methods = {}
-        self._saved = None
+        self._on_changed()
         self._cost_expiry_ns = 0
 
     @contextmanager
@@ -276,7 +301,7 @@ class StandAloneExecutor(Executor):
             self._markers.end_call()
 
     def _has_costly_snapshot(self) -> bool:
-        return self.size >= CHEAP_CHECK_BYTES and is_slow_to_pickle(self.machine.value, SLOW_SNAPSHOT_BYTES)
+        return self.size >= MIN_SLOW_SNAPSHOT_BYTES and is_slow_to_pickle(self.machine.value, SLOW_SNAPSHOT_BYTES)
 
     def _is_worth_a_fork(self) -> bool:
         return super()._is_worth_a_fork() and is_slow_to_pickle(self.machine.value)  # arrays are only hashed
@@ -322,7 +347,7 @@ class StandAloneExecutor(Executor):
         return batch
 
     def replay(self, method: str, arguments: bytes, moment: Moment) -> bytes:
-        self._saved = None
+        self._on_changed()
         if method == CATCH_UP:
             stored = self._next_outcome()
             assert stored is not None
@@ -334,7 +359,7 @@ class StandAloneExecutor(Executor):
 
     def _on_upgrade_replayed(self) -> None:
         self._methods = {}
-        self.findings = {}
+        self.forget_findings("")
         self.copied_bytes = {}
 
     def admit(self, call: tuple[MethodInfo, Actors] | None, command: Call) -> bool:
@@ -359,7 +384,7 @@ class StandAloneExecutor(Executor):
             markers.end_call()
 
     def run(self, command: Call) -> bytes:
-        self._saved = None
+        self._on_changed()
         method, arguments, moment = command
         return self.machine.call(method, arguments, moment)
 
@@ -422,7 +447,7 @@ class StandAloneExecutor(Executor):
         self.machine.restore(before.state)
         self.machine.outbox.change_count += changes + 1  # so that the dispatcher notices
         self.size = before.size
-        self._saved = None
+        self._on_changed()
         return self._on_new_state()
 
     def reproduces(self, command: Call, before: SavedState | bytes, expected: StateDigester) -> bool:
@@ -445,7 +470,7 @@ class StandAloneExecutor(Executor):
         if self.verifier.differences and method != CLASS_VERSION and (error := self.divergence_error(ITSELF)):
             return pack_exception(error)
         calls = self._read_counts[method] = self._read_counts.get(method, 0) + 1
-        if check_policy.needs_dry_run(calls, self.size):
+        if calls.bit_count() == 1 and self.is_cheap(""):  # a method may change the state only sometimes
             result = self._read_after_dry_run(method, arguments)
         else:
             result = self.machine.call(method, arguments, READ_MOMENT)

@@ -21,7 +21,6 @@ import gc
 import sys
 from array import ArrayType
 from collections.abc import Callable
-from contextlib import suppress
 from contextvars import ContextVar
 from copyreg import dispatch_table
 from functools import cache, cached_property
@@ -52,8 +51,6 @@ MAX_ROUNDS = 100
 
 Two such chains that are longer than this have the same digest.
 """
-MAX_QUICK_PARTS, MAX_QUICK_ITEMS = 5_000, 200_000
-"""The number of containers and instances, and of the values in them, up to which callers can wait for a digest."""
 NS_PER_PART, NS_PER_ITEM, NS_PER_BYTE = 5_000, 50, 3
 """What a `WorkMeter` assumes for each container or instance, for each value in one, and for each hashed byte."""
 MARSHAL_VERSION = 2
@@ -108,25 +105,6 @@ def digest(
 
 def _pause() -> None:
     """Do nothing. On entering any Python function, the interpreter switches threads and raises pending exceptions."""
-
-
-def is_quick_to_digest(value: Any) -> bool:
-    """Return whether a value has at most `MAX_QUICK_PARTS` parts, with at most `MAX_QUICK_ITEMS` values in them."""
-    found, seen, items = [value], {id(value)}, 0
-    with suppress(Exception):  # the digest fails too
-        for part in found:  # the loop appends to the list
-            if isinstance(part, dict | set | frozenset) and len(part) > MAX_QUICK_ITEMS:  # too slow even to decompose
-                return False
-            content = () if is_buffer(part) else decompose_part(part)[1]  # decomposing a buffer would copy it
-            if (items := items + len(content)) > MAX_QUICK_ITEMS:
-                return False
-            for each in () if MARSHAL_TYPES.issuperset(map(type, content)) else content:
-                if type(each) not in MARSHAL_TYPES and id(each) not in seen:
-                    seen.add(id(each))
-                    found.append(each)
-                    if len(found) > MAX_QUICK_PARTS:
-                        return False
-    return True
 
 
 def is_buffer(part: Any) -> bool:

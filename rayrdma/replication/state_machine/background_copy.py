@@ -24,6 +24,12 @@ INSTANCE_COST_BYTES = 256
 """The size of built-in values that takes as long to pickle as one instance of a class."""
 OBJECT_COST_BYTES = 16
 """What any container or string costs besides its size."""
+CONTAINER_COST_BYTES = 64
+"""What a container adds to the cost of a digest."""
+CONTAINER_OPCODES = (
+    *(pickle.EMPTY_LIST, pickle.EMPTY_DICT, pickle.EMPTY_SET, pickle.FROZENSET),
+    *(pickle.TUPLE, pickle.TUPLE1, pickle.TUPLE2, pickle.TUPLE3),
+)
 
 ARRAY_SPEED_FACTOR = 32
 """How much faster a large array becomes blobs than built-in values of its size are pickled."""
@@ -87,8 +93,17 @@ def copy_cost(state: bytes) -> int:
 
 def is_slow_to_pickle(value: Any, max_bytes: int = MIN_BACKGROUND_BYTES) -> bool:
     """Return whether a state is more work to pickle than ``max_bytes`` of built-in values. Do at most that much."""
+    return _exceeds(value, _Budget, max_bytes)
+
+
+def is_slow_to_check(value: Any, max_bytes: int) -> bool:
+    """Return the same for loading and digesting it too, for which its containers and its arrays count in full."""
+    return _exceeds(value, _CheckBudget, max_bytes)
+
+
+def _exceeds(value: Any, budget_type: type[_Budget], max_bytes: int) -> bool:
     try:
-        state_pieces(value, lambda _, protocol: _CostMeter(max_bytes, protocol))
+        state_pieces(value, lambda _, protocol: _CostMeter(budget_type(max_bytes), protocol))
     except Exception as error:  # a copy in the foreground reports why a state cannot be pickled
         return isinstance(error, _TooSlow)
     return False
@@ -115,11 +130,19 @@ class _Budget:
             raise _TooSlow
 
 
+class _CheckBudget(_Budget):
+    def write(self, piece: Any) -> None:
+        self.charge(memoryview(piece).nbytes)
+        if type(piece) is bytes:
+            containers = sum(piece.count(opcode + pickle.MEMOIZE) for opcode in CONTAINER_OPCODES)
+            self.charge(CONTAINER_COST_BYTES * containers)
+
+
 class _CostMeter(Pickler):
     """A pickler that charges its output and each instance to a `_Budget`. It leaves out classes and functions."""
 
-    def __init__(self, max_bytes: int, protocol: int) -> None:
-        self._budget = _Budget(max_bytes)
+    def __init__(self, budget: _Budget, protocol: int) -> None:
+        self._budget = budget
         super().__init__(self._budget, protocol)
 
     def reducer_override(self, part: Any) -> Any:

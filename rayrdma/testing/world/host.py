@@ -16,7 +16,7 @@ from typing import NoReturn
 from rayrdma.actors.process import omega
 from rayrdma.actors.process.robust_mutex import RobustMutex
 from rayrdma.actors.replicated.common.cpu_wait import run_queue_waits_ns
-from rayrdma.actors.replicated.common.forked_call import fork_call
+from rayrdma.actors.replicated.common.forked_call import fork_call, fork_paused_call
 from rayrdma.actors.replicated.hosting.replica_actor import release_free_heap
 from rayrdma.actors.replicated.node.ray_user import trust_ray_user
 from rayrdma.clusters.capacity import bytes_available, private_bytes
@@ -79,6 +79,7 @@ class Host:
         linker.replace(gc, "callbacks", [])
         linker.allow(gc, "disable", "enable", "isenabled", "get_referents", "is_tracked")
         linker.substitute(fork_call, lambda function, timeout_s: _ForkedCall(kernel, function))
+        linker.substitute(fork_paused_call, lambda function, timeout_s: None)  # its function changes the state
         linker.substitute(release_free_heap, lambda: None)
         for module in signal, subprocess, tempfile:
             linker.facade(module)

@@ -4,20 +4,22 @@ import pickle
 import random
 from fractions import Fraction
 
+import numpy
 import pytest
 
 from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.executor.budget import BURST_NS, WorkBudget
 from rayrdma.replication.executor.check_policy import (
+    is_cheap,
     may_jump_past,
     may_multiply,
     may_reach,
-    needs_dry_run,
     record_check,
 )
 from rayrdma.replication.executor.commands import MethodInfo
 from rayrdma.replication.serde.calls import pack, pack_exception
 from rayrdma.replication.serde.digest import WorkMeter
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.background_copy import INSTANCE_COST_BYTES, copy_cost
 
 KB, MB, SECOND = 1 << 10, 1 << 20, 10**9
@@ -27,9 +29,21 @@ def method(**fields):
     return MethodInfo("add", ("Table.add",), True, **fields)
 
 
-@pytest.mark.parametrize(("growth", "expected"), [(10, [False] * 3), (500, [True, False, False]), (5 * MB, [True] * 3)])
-def test_a_method_that_adds_a_large_share_is_checked_again(growth, expected):
-    info = method(bytes_per_call=growth, total_bytes=1_000)
+@pytest.mark.parametrize(
+    ("growths", "expected"),
+    [
+        ([10], [False, False, False]),
+        ([500], [True, False, False]),
+        ([200 * KB], [True, False, False]),
+        ([100 * KB, 200 * KB], [True, True, False]),
+        ([5 * MB], [True, True, True]),
+        ([5 * MB, 5 * MB], [True, False, False]),
+    ],
+)
+def test_a_method_that_adds_a_large_share_is_checked_again_unless_that_is_costly_and_steady(growths, expected):
+    info = method(total_bytes=1_000)
+    for growth in growths:
+        record_check(info, pack(()), pack(()), growth)
     assert [may_multiply(info, *state) for state in [(KB, KB), (500 * KB, 8 * MB), (10 * MB, 10 * MB)]] == expected
 
 
@@ -69,11 +83,6 @@ def test_dearer_work_comes_less_often():
         assert spent.available_ns == 200 * seconds * SECOND
 
 
-@pytest.mark.parametrize(("cost", "calls"), [(KB, [1, 2, 4, 8]), (500 * KB, [1]), (MB, [])])
-def test_the_dry_runs_of_a_read(cost, calls):
-    assert [each for each in range(1, 10) if needs_dry_run(each, cost)] == calls
-
-
 class Row:
     pass
 
@@ -83,3 +92,18 @@ def test_the_cost_counts_instances_and_hardly_any_data():
     assert copy_cost(state) == pytest.approx(100 * INSTANCE_COST_BYTES, rel=0.25)
     assert copy_cost(pickle.dumps([{} for _ in range(80_000)], 5)) > MB
     assert copy_cost(pickle.dumps(random.Random(0).randbytes(500 * KB), 5)) < 501 * KB
+
+
+@pytest.mark.parametrize(
+    "make",
+    [
+        lambda n: [Row() for _ in range(n)],
+        lambda n: [[each] for each in range(n)],
+        lambda n: [*range(100 * n)],
+        lambda n: {*range(100 * n)},
+        lambda n: dict.fromkeys(range(100 * n)),
+        lambda n: numpy.zeros(100 * n),
+    ],
+)
+def test_a_state_is_cheap_only_if_it_has_few_objects_and_few_bytes(make):
+    assert [is_cheap(ActorMachine(make(n))) for n in (100, 5_000)] == [True, False]

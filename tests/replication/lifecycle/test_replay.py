@@ -35,8 +35,8 @@ class Ledger:
     def __init__(self):
         self.rows = []
 
-    def keep(self):
-        self.rows.append(LIBRARY.function())
+    def keep(self, really=True):
+        self.rows.append(really and LIBRARY.function())
 
     def show(self):
         return LIBRARY.function()
@@ -80,6 +80,7 @@ def differences(calls, first, later, digests=True, create_sessions=factory.creat
 KEEP, SHOW = ("keep",), ("show",)
 MESSAGE = OUTBOX_PREFIX + "keep", ENCODE(Receive("sender", [Message("keep", pack(), number=1)]))
 QUESTION = OUTBOX_PREFIX + "show", ENCODE(Receive("sender", [Message("show", pack(), then=("hear", pack()), number=1)]))
+SAMPLED_CALLS = [("keep", False), ("ignore", b"")] * 2
 TEXT = "a" * 300
 CASES = [
     ([SHOW], lambda: [TEXT, 1], lambda: [TEXT, 2], False, "Ledger.show returns ['aaa"),
@@ -94,6 +95,7 @@ CASES = [
     ([SHOW], int, str, False, "Ledger.show returns '', but it returned 0"),
     ([KEEP], int, str, True, "Ledger.keep produces a different state"),
     ([("ignore", bytes(LARGE_BYTES)), KEEP], int, str, True, "Ledger.keep produces a different state"),
+    ([*SAMPLED_CALLS, ("ignore", bytes(LARGE_BYTES)), KEEP], int, str, True, "Ledger.keep produces"),
     ([MESSAGE], int, gone, False, "a message to Ledger.keep raises AttributeError: gone, but it succeeded"),
     ([KEEP, SHOW], gone, gone, True, None),
     ([SHOW], lambda: {1, 9}, lambda: {9, 1}, False, None),

@@ -12,10 +12,10 @@ import pytest
 from rayrdma.replication.pools.members import POOLED_REF_MODULE, has_pooled_handle
 from rayrdma.replication.serde.array_arguments import DataUnpickler
 from rayrdma.replication.serde.calls import pack, small_object_bytes
-from rayrdma.replication.serde.digest import is_quick_to_digest
 from rayrdma.replication.serde.payloads import mentions
 from rayrdma.replication.serde.state import is_smaller
 from rayrdma.replication.serde.values import dump_state, load
+from rayrdma.replication.state_machine.background_copy import is_slow_to_pickle
 
 SIZE = 4_000_000
 
@@ -78,7 +78,7 @@ def test_an_array_is_copied_once_each_way(prepare):
     assert copies(lambda data: DataUnpickler(data).load(), pack((array,))) == 1
 
 
-@pytest.mark.parametrize("inspect", [dump_state, is_quick_to_digest, lambda state: is_smaller(state, 2 * SIZE)])
+@pytest.mark.parametrize("inspect", [dump_state, is_slow_to_pickle, lambda state: is_smaller(state, 2 * SIZE)])
 def test_the_arrays_of_a_state_are_not_copied_to_inspect_it(inspect):
     assert copies(inspect, {"weights": np.ones(SIZE, np.uint8)}) == 0
 

@@ -13,7 +13,7 @@ import rayrdma
 from rayrdma.actors.replicated.persistence import backups
 from rayrdma.replication.blobs.blob import id_of
 from rayrdma.replication.consensus import leader
-from rayrdma.replication.executor.executor import Executor
+from rayrdma.replication.executor.follower_trials import FollowerTrials
 from rayrdma.testing.replicas import Replicas
 from tests.simulated import restart_cluster
 
@@ -221,6 +221,7 @@ def test_a_large_set_hands_out_each_element_once(world, pool):
         frontier.take()
     frontier.add(60_000)
     taken = {frontier.take() for _ in range(3)}
+    time.sleep(2)
     assert [*frontier.status().nondeterministic] == ["Frontier.take"]
     kill_leader(frontier)
     taken |= {frontier.take() for _ in range(3)}
@@ -231,14 +232,16 @@ def test_a_large_set_hands_out_each_element_once(world, pool):
 
 @pytest.mark.slow
 def test_a_new_leader_does_not_repeat_the_trial_of_a_large_state(world):
-    frontier, trials, try_call = rayrdma.replicated(Frontier).remote(9 * MB), [], Executor._try
+    frontier, trials, try_call = rayrdma.replicated(Frontier).remote(9 * MB), [], FollowerTrials.replay
     frontier.add(10)
     time.sleep(3)
-    world.linker.patch(Executor, "_try", lambda *args: trials.append(1) or try_call(*args))
+    world.linker.patch(FollowerTrials, "replay", lambda *args: trials.append(1) or try_call(*args))
     for _ in range(4):
         frontier.size()
+    time.sleep(2)
+    assert len(trials) == 2  # one on each follower
     kill_leader(frontier)
-    assert (frontier.size(), len(trials)) == (10, 1)
+    assert ({frontier.size() for _ in range(4)}, len(trials)) == ({10}, 2)
 
 
 @pytest.mark.slow
@@ -276,12 +279,13 @@ def test_a_call_that_leaves_the_set_alone_is_not_the_last_one_to_be_tried(world,
     frontier.add(100)
     for wanted in False, True:
         frontier.take_if(wanted)
+    time.sleep(2)
     assert [*frontier.status().nondeterministic] == ["Frontier.take_if"]
 
 
 @pytest.mark.slow
 def test_a_sample_of_a_huge_state_checks_only_that_it_can_be_pickled(world):
-    frontier = rayrdma.replicated(Frontier).remote(17 * MB)
+    frontier = rayrdma.replicated(replicas=1)(Frontier).remote(17 * MB)
     frontier.add(10)
     with pytest.raises(rayrdma.UsageError, match=r"Frontier\.kept cannot be copied"):
         frontier.keep(lambda: (each for each in "ab"))

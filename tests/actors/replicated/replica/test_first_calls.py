@@ -1,4 +1,4 @@
-"""A state of many objects is checked in a method's first call only, even if it is small in bytes."""
+"""A state of many objects is not sampled, even if it is small in bytes."""
 
 import time
 
@@ -27,7 +27,7 @@ class Table:
 @pytest.mark.sampled
 @pytest.mark.parametrize("pool", [None, "pool"])
 @pytest.mark.parametrize("rows", [10, 30_000])
-def test_only_a_quick_state_is_sampled_again(world, pool, rows):
+def test_only_a_quick_state_is_sampled(world, pool, rows):
     def record(self, attempt):
         if attempt.digest is not None and attempt.info.method == "add":
             tried.append(attempt.info.calls)
@@ -38,7 +38,7 @@ def test_only_a_quick_state_is_sampled_again(world, pool, rows):
     table = rayrdma.replicated(pool=pool)(Table).remote(rows)
     for power in range(10):
         table.add(10**power)
-    assert tried == ([1, 2, 4, 8] if rows == 10 else [1])
+    assert tried == ([1, 2, 4, 8] if rows == 10 else [])
 
 
 @pytest.mark.slow
@@ -75,6 +75,7 @@ def test_audits_displace_neither_trials_nor_the_checks_of_a_limit(world, pool):
         actor.act()
         time.sleep(0.3)
     actor.assign(True)
+    time.sleep(1)
     assert "Audited.assign" in actor.status().nondeterministic
     time.sleep(5)
     with pytest.raises(StateTooLarge):

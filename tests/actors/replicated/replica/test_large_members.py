@@ -15,6 +15,7 @@ from tests.actors.replicated.replica.test_large_states import break_forks
 from tests.simulated import restart_cluster
 
 BALLAST_BYTES, ARGUMENT = 3 << 19, bytes(10_000)
+CHEAP_BYTES = 200_000
 
 
 class Unloadable:
@@ -84,13 +85,13 @@ class Large:
 class Scene:
     """Two members that count as slow to pickle, and for each pickle of them whether a fork made it."""
 
-    def __init__(self, world, failure=None, **options):
+    def __init__(self, world, failure=None, size=BALLAST_BYTES, **options):
         break_forks(world, failure)
         create = partial(rayrdma.replicated(**options)(Large).options, pool="pool", storage_path=world.disk.path)
         self.world, self.count, self.forked = world, 0, []
         self.actors = [create(name=name).remote() for name in "ab"]
         for actor in self.actors:
-            actor.grow()
+            actor.grow(size)
             actor.status()  # makes every replica measure it
         self.add(150)
         fork, pickled, depth = Auditor._fork, members.Member.pickled, []
@@ -147,13 +148,13 @@ def test_no_large_member_or_snapshot_is_pickled_in_the_foreground(world, atomic)
 
 @pytest.mark.slow
 @pytest.mark.parametrize("atomic", [False, True])
-def test_only_the_first_call_of_a_method_pickles_in_the_foreground(world, atomic):
+def test_not_even_the_first_call_of_a_method_pickles_in_the_foreground(world, atomic):
     scene = Scene(world, atomic=atomic)
     for _ in range(5):
         scene.count += 1
         for actor in scene.actors:
             actor.increment()
-    assert 1 <= scene.forked.count(False) <= 2
+    assert False not in scene.forked
     scene.check_recovery()
 
 
@@ -161,7 +162,7 @@ def test_only_the_first_call_of_a_method_pickles_in_the_foreground(world, atomic
 @pytest.mark.parametrize("failure", [None, "no fork", "failed child"])
 @pytest.mark.parametrize(("method", "cause"), [("keep_generator", "letters"), ("count_instance", "class attribute")])
 def test_a_first_call_that_fails_its_check_is_rolled_back(world, method, cause, failure):
-    scene = Scene(world, failure)
+    scene = Scene(world, failure, CHEAP_BYTES)
     scene.add(3)
     with pytest.raises(rayrdma.UsageError, match=cause):
         getattr(scene.actors[0], method)()
@@ -172,7 +173,7 @@ def test_a_first_call_that_fails_its_check_is_rolled_back(world, method, cause, 
 @pytest.mark.sampled
 @pytest.mark.parametrize("method", ["keep_in_slot", "keep_unloadable", "explode"])
 def test_the_check_covers_what_a_first_call_assigns(world, method):
-    scene = Scene(world, state_bytes=70 << 20)
+    scene = Scene(world, size=CHEAP_BYTES, state_bytes=70 << 20)
     with pytest.raises(rayrdma.UsageError):
         getattr(scene.actors[0], method)()
     scene.add(1)
@@ -180,7 +181,7 @@ def test_the_check_covers_what_a_first_call_assigns(world, method):
 
 def fail_later_forks(world):
     fork = Auditor._fork
-    world.linker.patch(Auditor, "_fork", lambda self, function: fork(self, list))
+    world.linker.patch(Auditor, "_fork", lambda self, function, is_paused=False: fork(self, list, is_paused))
 
 
 def note_a_setting_that_changes(actor, monkeypatch, calls):

@@ -40,12 +40,6 @@ class Large:
         return self.count
 
 
-@pytest.fixture
-def only_audits(monkeypatch):
-    """Keep the calls 1, 2, 4 and so on from getting digests, which would find a divergence first."""
-    monkeypatch.setattr("rayrdma.replication.serde.digest.MAX_QUICK_ITEMS", 0)
-
-
 def break_forks(world, failure):
     """Make the replicas' forks fail in the named way, or leave them alone for None."""
     fork = protocol.fork_call
@@ -105,7 +99,6 @@ def test_a_leader_that_always_has_a_batch_in_flight_renews_its_snapshot_too(monk
 @pytest.mark.parametrize("options", [{}, {"pool": "pool"}], ids=["stand-alone", "pooled"])
 @pytest.mark.parametrize("diverges", [False, True])
 def test_a_state_of_many_objects_is_digested_only_in_the_background(monkeypatch, options, diverges):
-    monkeypatch.setattr("rayrdma.replication.serde.digest.MAX_QUICK_PARTS", 0)
     with SimulatedCluster(storage=False) as cluster:
         actor = rayrdma.replicated(**options)(Large).remote()
         actor.grow([])
@@ -132,7 +125,6 @@ class Varying(Large):
 @pytest.mark.parametrize("options", [{}, {"pool": "pool"}], ids=["stand-alone", "pooled"])
 @pytest.mark.parametrize("diverges", [None, "before", "meanwhile"])
 def test_a_varying_result_is_cleared_in_the_background_unless_the_state_differs(monkeypatch, options, diverges):
-    monkeypatch.setattr("rayrdma.replication.serde.digest.MAX_QUICK_PARTS", 0)
     with SimulatedCluster() as cluster:
         actor = rayrdma.replicated(**options)(Varying).options(name="large").remote()
         actor.grow([])
@@ -419,7 +411,6 @@ def test_a_follower_that_the_ring_has_overtaken_keeps_its_state(monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("failure", [None, "no fork", "failed child"])
-@pytest.mark.usefixtures("only_audits")
 def test_a_digest_finds_a_divergence_that_no_result_shows(monkeypatch, failure):
     with SimulatedCluster(storage=False) as cluster:
         break_forks(cluster._world, failure)
@@ -433,7 +424,6 @@ def test_a_digest_finds_a_divergence_that_no_result_shows(monkeypatch, failure):
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("only_audits")
 def test_a_restarted_replica_compares_its_digest_before_it_leads(monkeypatch):
     with SimulatedCluster(storage=False) as cluster:
         scene = Scene(cluster, monkeypatch, replicas=1)
@@ -468,7 +458,6 @@ def test_a_hung_child_does_not_block_the_ring_for_long(monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("only_audits")
 def test_a_replica_that_ignores_background_digests_is_caught(monkeypatch):
     monkeypatch.setattr(
         Follower, "_take_deferred_digest", lambda follower: setattr(follower, "_deferred_digest", None) or 1
@@ -479,7 +468,6 @@ def test_a_replica_that_ignores_background_digests_is_caught(monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("diverges", [False, True])
-@pytest.mark.usefixtures("only_audits")
 def test_a_restore_checks_a_background_digest(monkeypatch, diverges):
     with SimulatedCluster() as cluster:
         scene = Scene(cluster, monkeypatch, replicas=1)

@@ -295,6 +295,7 @@ def test_a_large_state_is_repaired_with_a_warning(cluster, caplog, padding):
 def test_a_result_of_a_large_state_may_vary_too(cluster, pool):
     notes = create(pool, "notes", 2 << 20)
     assert notes.process() == notes.process()
+    cluster.advance(3)  # for the digest in the background
     assert_lasts(cluster, notes, [])
 
 

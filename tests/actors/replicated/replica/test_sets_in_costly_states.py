@@ -39,6 +39,7 @@ class Slots:
 
 
 def check_restore(simulated_cluster, slots, method):
+    simulated_cluster.advance(2)
     assert [*slots.status().nondeterministic] == [method]
     taken = slots.all_taken()
     simulated_cluster.restart()

@@ -8,7 +8,6 @@ import pytest
 import rayrdma
 from rayrdma.actors.replicated.services import member_move
 from rayrdma.replication.executor import stand_alone
-from rayrdma.replication.serde.digest import MAX_QUICK_ITEMS, is_quick_to_digest
 from rayrdma.testing.world import host
 from tests.actors.replicated.directory import test_name_races
 from tests.simulation.actors import SOURCES
@@ -105,12 +104,6 @@ def test_a_result_that_varies_before_a_move_does_not_fail_a_failover(world):
     assert actor.add() == 2
 
 
-@pytest.mark.parametrize("container", [list, set, dict.fromkeys])
-def test_a_flat_container_of_many_values_is_slow_to_digest(container):
-    assert is_quick_to_digest([container(range(1000))])
-    assert not is_quick_to_digest([container(range(MAX_QUICK_ITEMS + 1))])
-
-
 @pytest.mark.slow
 def test_a_new_leader_does_not_measure_a_large_state_for_its_first_call(world):
     actor, is_smaller, limits = rayrdma.replicated(Rows).remote(), stand_alone.is_smaller, []
@@ -120,7 +113,7 @@ def test_a_new_leader_does_not_measure_a_large_state_for_its_first_call(world):
     world.linker.patch(stand_alone, "is_smaller", lambda value, limit: limits.append(limit) or is_smaller(value, limit))
     os.kill(actor.status().leader.pid, 9)
     assert actor.add() == 1
-    assert max(limits) <= 2 << 20
+    assert max(limits, default=0) <= 2 << 20
 
 
 @pytest.mark.slow

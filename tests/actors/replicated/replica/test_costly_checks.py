@@ -1,0 +1,195 @@
+"""Callers do not wait for the check of a costly state, and what such a check would have found is still found."""
+
+import dataclasses
+
+import pytest
+
+import rayrdma
+from rayrdma.model.errors import UsageError
+from rayrdma.replication.executor.executor import Executor
+from rayrdma.replication.executor.savepoint import Savepoint
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.testing import SimulatedCluster
+from tests.simulation.actors import SOURCES
+
+pytestmark = pytest.mark.world
+KINDS = {"stand-alone": {}, "atomic": {"atomic": True}, "pooled": {"pool": "pool"}}
+each_kind = pytest.mark.parametrize("options", KINDS.values(), ids=KINDS)
+
+
+@dataclasses.dataclass
+class Record:
+    number: int
+
+
+class Table:
+    shared = 0
+
+    def __init__(self):
+        self.rows, self.ballast, self.free, self.kept = [], b"", None, []
+
+    def fill(self, rows, kilobytes=0):
+        self.rows += map(Record, range(rows))
+        self.ballast = bytes(1000 * kilobytes)
+
+    def open(self):
+        self.free = {*range(100)}
+
+    def take(self, really=True):
+        self.kept.append(self.free.pop() if really else None)
+
+    def count(self):
+        self.kept.append(len(self.rows))
+
+    def stamp(self):
+        self.kept.append(SOURCES["undeclared"]())
+
+    def spoil(self):
+        self.kept = [(number for number in range(3))]
+
+    def share(self):
+        type(self).shared += 1
+
+    @rayrdma.read
+    def get(self):
+        return self.kept
+
+
+def filled(cluster, options, kilobytes=0, has_set=False):
+    actor = rayrdma.replicated(**options)(Table).options(name="table").remote()
+    actor.fill(1500, kilobytes)
+    if has_set:
+        actor.open()
+    cluster.advance(2)
+    return actor
+
+
+def spy(monkeypatch, owner, name):
+    calls, method = [], getattr(owner, name)
+    monkeypatch.setattr(owner, name, lambda *args, **kwargs: calls.append(args) or method(*args, **kwargs))
+    return calls
+
+
+@each_kind
+def test_the_leader_neither_copies_nor_digests_a_costly_state_for_a_call(monkeypatch, options):
+    with SimulatedCluster(storage=False) as cluster:
+        actor = filled(cluster, options, has_set=True)
+        savepoints, dry_runs = spy(monkeypatch, Savepoint, "__init__"), spy(monkeypatch, ActorMachine, "try_read")
+        outcomes = spy(monkeypatch, Executor, "_with_sample")
+        for _ in range(2):
+            for _ in range(4):
+                actor.count()
+                actor.get()
+            cluster.kill_leader(actor)
+        assert (savepoints, dry_runs) == ([], [])
+        assert [outcome.state for _, outcome, _ in outcomes] == [0] * 4
+
+
+@each_kind
+def test_a_new_leader_continues_the_count_of_a_method(monkeypatch, options):
+    with SimulatedCluster(storage=False) as cluster:
+        actor = rayrdma.replicated(**options)(Table).remote()
+        for _ in range(5):
+            actor.count()
+        cluster.kill_leader(actor)
+        samples = spy(monkeypatch, Executor, "_try")
+        tried = []
+        for _ in range(4):
+            actor.count()
+            tried.append(len(samples))
+        assert tried == [0, 0, 1, 1]
+
+
+def test_a_new_leader_knows_how_much_a_method_adds(monkeypatch):
+    with SimulatedCluster(storage=False) as cluster:
+        actor = filled(cluster, {}, kilobytes=2000)
+        cluster.kill_leader(actor)
+        calls = spy(monkeypatch, Executor, "_with_sample")
+        actor.fill(0)
+        assert [attempt.info.bytes_per_call > 2_000_000 for *_, attempt in calls] == [True]
+
+
+@pytest.mark.parametrize(
+    "options",
+    [*KINDS.values(), {"replicas": 2}, {"replicas": 1}, {"verify": True}],
+    ids=[*KINDS, "two replicas", "one replica", "verified"],
+)
+@pytest.mark.parametrize(("kilobytes", "earlier_calls"), [(0, 0), (0, 7), (1500, 0)])
+@pytest.mark.parametrize("kills", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_a_dependence_on_the_order_of_a_set_is_found_and_survives_a_restore(options, kilobytes, earlier_calls, kills):
+    with SimulatedCluster() as cluster:
+        actor = filled(cluster, options, kilobytes, has_set=True)
+        for _ in range(earlier_calls):
+            actor.take(False)
+        actor.take()
+        if kills:
+            cluster.kill_leader(actor)
+        kept = actor.get()
+        cluster.advance(3)
+        assert [*actor.status().nondeterministic] == ["Table.take"]
+        cluster.restart()
+        assert rayrdma.get_actor("table").get() == kept
+
+
+@each_kind
+def test_a_deterministic_method_beside_a_set_is_not_blamed(options):
+    with SimulatedCluster(storage=False) as cluster:
+        actor = filled(cluster, options, has_set=True)
+        for _ in range(9):
+            actor.count()
+        cluster.advance(3)
+        assert not actor.status().nondeterministic
+
+
+@each_kind
+@pytest.mark.parametrize("kilobytes", [0, 1500])
+@pytest.mark.parametrize("kills", [False, True])
+def test_an_unchecked_first_call_that_cannot_be_pickled_is_reported_and_repaired(options, kilobytes, kills):
+    with SimulatedCluster() as cluster:
+        actor = filled(cluster, options, kilobytes)
+        actor.spoil()
+        if kills:
+            cluster.kill_leader(actor)
+        cluster.advance(5)
+        with pytest.raises(UsageError, match=r"an earlier call has stored a value.*kept"):
+            actor.count()
+        actor.__ray_call__(setattr, "kept", [])
+        actor.count()
+        cluster.advance(3)
+        cluster.restart()
+        assert rayrdma.get_actor("table").get() == [1500]
+
+
+@each_kind
+def test_an_unchecked_first_call_that_differs_on_each_replica_is_repaired_promptly(options):
+    with SimulatedCluster(storage=False) as cluster:
+        actor = filled(cluster, options)
+        for _ in range(40):  # these audits use up the budget
+            actor.count()
+            cluster.advance(0.3)
+        actor.stamp()
+        kept = actor.get()
+        cluster.advance(2)
+        assert "Table.stamp" in str(actor.status().nondeterministic)
+        cluster.kill_leader(actor)
+        assert actor.get() == kept
+
+
+@each_kind
+def test_replicas_agree_again_if_the_leader_dies_before_such_a_call_is_audited(options):
+    with SimulatedCluster(storage=False) as cluster:
+        actor = filled(cluster, options)
+        actor.stamp()
+        cluster.kill_leader(actor)
+        kept = actor.get()
+        cluster.advance(5)
+        assert "Table.stamp" in str(actor.status().nondeterministic)
+        cluster.kill_leader(actor)
+        assert actor.get() == kept
+
+
+def test_a_change_of_a_class_attribute_is_reported_although_it_cannot_be_refused():
+    with SimulatedCluster(storage=False) as cluster:
+        actor = filled(cluster, {})
+        with pytest.warns(UserWarning, match=r"Table\.shared is a class attribute"):
+            actor.share()
