@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from hashlib import blake2b
 from itertools import islice
 from typing import Any
 
@@ -31,16 +32,18 @@ class Needs:
     resources: Mapping[str, float] = field(default_factory=dict)
     labels: Mapping[str, str] = field(default_factory=dict)
 
-    def among(self, nodes: Iterable[Node], here: str, answers: ReachabilityProbe) -> Iterator[str]:
-        """Yield the ids of the matching, reachable nodes: the caller's own first, then the others in address order.
+    def among(self, nodes: Iterable[Node], here: str, answers: ReachabilityProbe, name: str = "") -> Iterator[str]:
+        """Yield the ids of the matching, reachable nodes: the caller's own first, then the others.
 
         Args:
             nodes: the result of `ray.nodes()`. It reports a lost node as alive for about a minute, so nodes are probed.
             here: the id of the caller's own node, which is never probed.
             answers: the probe, which returns True if a node is reachable. A node is probed only when the iteration
                 reaches it.
+            name: the name of what is being placed. Each name orders the other nodes differently. Without one, they are
+                in address order.
         """
-        order = sorted(nodes, key=lambda node: (node["NodeID"] != here, node["NodeManagerAddress"], node["NodeID"]))
+        order = sorted(nodes, key=lambda node: (node["NodeID"] != here, _rank(node, name)))
         for node in order:
             if self._matches(node) and (node["NodeID"] == here or answers(node)):
                 yield node["NodeID"]
@@ -54,13 +57,15 @@ class Needs:
         enough = all(node["Resources"].get(name, 0) >= minimum for name, minimum in self.resources.items())
         return node["Alive"] and enough and self.labels.items() <= node["Labels"].items()
 
-    def first(self, count: int | None, nodes: Sequence[Node], here: str, answers: ReachabilityProbe) -> tuple[str, ...]:
-        """Return the ids of the first ``count`` matching, reachable nodes, or of all of them if ``count`` is None.
+    def first(
+        self, count: int | None, nodes: Sequence[Node], here: str, answers: ReachabilityProbe, name: str = ""
+    ) -> tuple[str, ...]:
+        """Return the ids of the first ``count`` nodes that `among` yields, or of all of them if ``count`` is None.
 
         Raises:
             UsageError: fewer than ``count`` nodes qualify, or none does.
         """
-        found = tuple(islice(self.among(nodes, here, answers), count))
+        found = tuple(islice(self.among(nodes, here, answers, name), count))
         if len(found) >= (count or 1):
             return found
         wanted = self.words
@@ -79,6 +84,13 @@ class Needs:
             f"no reachable node has {wanted}; add such a node, or request only what is available: "
             f"{', '.join(sorted(known)) or 'none'}"
         )
+
+
+def _rank(node: Node, name: str) -> list[str]:
+    """Return a node's sort key for a name, by rendezvous hashing: adding or removing a node reorders no others."""
+    # The address comes first because it outlasts a restart of Ray. The id only orders the nodes of one host.
+    parts = [node["NodeManagerAddress"], node["NodeID"]]
+    return [blake2b(f"{part} {name}".encode(), digest_size=8).hexdigest() for part in parts] if name else parts
 
 
 def _format_requirements(resources: Mapping[str, float], labels: Mapping[str, str]) -> list[str]:

@@ -89,19 +89,21 @@ def is_node_reachable(node: Node, timeout: float = 1.5) -> bool:
     return True
 
 
-def nodes_satisfying(needs: Needs) -> Iterator[str]:
-    """Yield the ids of the reachable nodes that satisfy ``needs``: the local node first, then the others by address."""
-    return needs.among(_nodes_not_draining(), this_node_id(), is_node_reachable)
+def nodes_satisfying(needs: Needs, name: str) -> Iterator[str]:
+    """Yield the ids of the reachable nodes that satisfy ``needs``: the local one first, then by a hash of ``name``."""
+    return needs.among(_nodes_not_draining(), this_node_id(), is_node_reachable, name)
 
 
-def first_nodes(count: int | None = None, needs: Needs = ANY) -> tuple[str, ...]:
+def first_nodes(count: int | None = None, needs: Needs = ANY, name: str = "") -> tuple[str, ...]:
     """Return the ids of the first ``count`` reachable nodes that satisfy ``needs``, or of all if ``count`` is None.
+
+    The local node comes first. The others are ordered by a hash of ``name``, or by address if that is empty.
 
     Raises:
         UsageError: there are fewer than ``count`` such nodes.
     """
     here = this_node_id()  # this call also starts Ray if necessary, which ray.nodes() does not
-    return needs.first(count, _nodes_not_draining(), here, is_node_reachable)
+    return needs.first(count, _nodes_not_draining(), here, is_node_reachable, name)
 
 
 @contextlib.contextmanager

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Any
 
 import pytest
@@ -59,3 +60,16 @@ def test_machines_that_are_not_there(count: int | None, needs: Any, message: str
     with pytest.raises(UsageError) as refused:
         first(count, **needs)
     assert str(refused.value).startswith(message)
+
+
+@pytest.mark.parametrize("on_one_host", [False, True])
+def test_names_select_the_other_nodes_evenly_and_a_lost_node_reorders_no_others(on_one_host: bool) -> None:
+    nodes = [node(number) | ({"NodeManagerAddress": "10.0.0.1"} if on_one_host else {}) for number in range(6)]
+    seconds: Counter[str] = Counter()
+    for name in map(str, range(500)):
+        order = Needs().first(None, nodes, "machine 3", bool, name)
+        assert order[0] == "machine 3"
+        assert Needs().first(None, nodes[:0:-1], "machine 3", bool, name) == tuple(n for n in order if n != "machine 0")
+        seconds[order[1]] += 1
+    assert len(seconds) == 5
+    assert min(seconds.values()) > 70

@@ -310,7 +310,7 @@ class ReplicatedClass(ClassStandIn[T_co]):
         if ref is not None or storage is None or not run_in_cluster(is_stored, storage.place):
             return ref
         try:
-            return self._create_stand_alone(name, self._build_spec(b"", NO_CODE, storage, space))
+            return self._create_stand_alone(name, self._build_spec(name, space, b"", NO_CODE, storage))
         except NotRestored:
             if run_in_cluster(is_stored, storage.place):
                 raise
@@ -342,7 +342,8 @@ class ReplicatedClass(ClassStandIn[T_co]):
             first = dump_with_code(value) if loop is None else loop.first_snapshot(value, limits)
         first = self._validated_state(first)
         code = bundle_class(self._kind, self._reads, value)
-        ref = self._create_stand_alone(name, replace(self._build_spec(first, code, storage, space), origin=actor_id))
+        spec = replace(self._build_spec(name, space, first, code, storage), origin=actor_id)
+        ref = self._create_stand_alone(name, spec)
         if space is None and not (self._settings.ttl or self._settings.ray.has_lifetime):
             warn_at_exit(ref.name)
         return self._make_handle(ref, code.version)
@@ -371,7 +372,9 @@ class ReplicatedClass(ClassStandIn[T_co]):
         if not self.ready_made:  # a primitive has no interface that a proxy could offer
             publish_proxy(ref)
 
-    def _build_spec(self, first: bytes, code: ClassCode, storage: Storage | None, space: str | None) -> ActorSpec:
+    def _build_spec(
+        self, name: str, space: str | None, first: bytes, code: ClassCode, storage: Storage | None
+    ) -> ActorSpec:
         """Return the spec of a stand-alone actor, with the node of its ``scheduling_strategy`` first."""
         settings, affinity = self._settings, self._affinity
         if affinity is not None and not affinity.is_soft:
@@ -381,7 +384,7 @@ class ReplicatedClass(ClassStandIn[T_co]):
                 raise UsageError(f"scheduling_strategy names the node {affinity.node_id}, which is not available.")
             labels = settings.labels | {NODE_ID_LABEL: affinity.node_id}
             settings = msgspec.structs.replace(settings, labels=labels)
-        spec = build_actor_spec(self.label, first, code, settings, storage, space)
+        spec = build_actor_spec(self.label, first, code, settings, storage, space, name)
         if affinity is None or affinity.node_id not in run_in_cluster(first_nodes, None, spec.needs):
             return spec
         machines = (*dict.fromkeys((affinity.node_id, *spec.machines)),)[: len(spec.machines)]

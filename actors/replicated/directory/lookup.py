@@ -156,9 +156,8 @@ def _restore(
     if stored.kind == POOL_KIND:
         evict_pool(pool_ray_name(stored.name.removeprefix(POOL_NAME_PREFIX), storage))
         return open_pool(stored.name.removeprefix(POOL_NAME_PREFIX), storage).ref
-    return create_actor(
-        name, build_actor_spec(stored.kind, b"", NO_CODE, stored.settings, storage, actor_namespace), DIRECTORY, True
-    )
+    spec = build_actor_spec(stored.kind, b"", NO_CODE, stored.settings, storage, actor_namespace, name)
+    return create_actor(name, spec, DIRECTORY, True)
 
 
 def _restore_member(
@@ -239,14 +238,20 @@ def open_pool(pool: str, beside: Storage | None, transport: str = AUTO) -> PoolR
             settings, flush_seconds=member_settings.flush_seconds, keep=member_settings.keep
         )
         storage = replace(beside.for_sibling(POOL_NAME_PREFIX + pool, settings), take_over=beside.take_over)
-    spec = build_actor_spec(POOL_KIND, EMPTY_POOL_SNAPSHOT, NO_CODE, settings, storage, None)
+    spec = build_actor_spec(POOL_KIND, EMPTY_POOL_SNAPSHOT, NO_CODE, settings, storage, None, name)
     return cache_pool(pool_of(create_actor(name, spec, DIRECTORY, True)))
 
 
 def build_actor_spec(
-    kind: str, first: bytes, code: ClassCode, settings: Settings, storage: Storage | None, namespace: str | None
+    kind: str,
+    first: bytes,
+    code: ClassCode,
+    settings: Settings,
+    storage: Storage | None,
+    namespace: str | None,
+    name: str = "",
 ) -> ActorSpec:
-    """Choose nodes for a new actor, and return its spec."""
+    """Choose nodes for a new actor, and return its spec. ``name`` lacks the namespace, and only selects the nodes."""
     needs = Needs(settings.ray.resources | settings.resources, settings.labels)
     return ActorSpec(
         kind,
@@ -255,7 +260,7 @@ def build_actor_spec(
         settings.replicas,
         settings.memories,
         POOL_SHAPE if kind == POOL_KIND else shape_for(settings.state_bytes),
-        run_in_cluster(choose_nodes, settings.memories, settings.machines, needs),
+        run_in_cluster(choose_nodes, full_name(namespace or "", name), settings.memories, settings.machines, needs),
         needs=needs,
         code=code,
         present=code,

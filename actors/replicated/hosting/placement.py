@@ -65,10 +65,12 @@ MOVE_JOB = "move to another node"
 logger = logging.getLogger(__name__)
 
 
-def choose_nodes(memories: int, machines: int | None, needs: Needs = ANY) -> tuple[str, ...]:
-    """Return the ids of the nodes for a new actor.
+def choose_nodes(name: str, memories: int, machines: int | None, needs: Needs = ANY) -> tuple[str, ...]:
+    """Return the ids of the nodes for a new actor. Nodes with GPUs are used last, and otherwise this node is first.
 
     Args:
+        name: the actor's full name. Its hash selects the other nodes, so that actors spread over the whole cluster,
+            while concurrent creators of one actor on this node agree.
         memories: the number of copies of the log.
         machines: the number of nodes to use. None means one node per memory, as far as there are nodes, provided that
             the log then survives the loss of any one node; otherwise a single node.
@@ -78,12 +80,12 @@ def choose_nodes(memories: int, machines: int | None, needs: Needs = ANY) -> tup
     """
     if machines is not None and not 1 <= machines <= memories:
         raise UsageError(f"{memories} memories cannot be spread over {machines} nodes; set machines to 1 to {memories}")
-    nodes = first_nodes(machines, needs)
+    nodes = first_nodes(machines, needs, name)
     if machines is None and memories - -(-memories // min(memories, len(nodes))) < majority(memories):
         return nodes[:1]
     if len(nodes) == 1:
         return nodes
-    candidates = nodes if machines is None else nodes_satisfying(needs)
+    candidates = nodes if machines is None else nodes_satisfying(needs, name)
     chosen = tuple(itertools.islice(_without_gpus_first(candidates), machines or memories))
     return tuple(sorted(chosen, key=lambda node: node != nodes[0])) if len(chosen) >= (machines or 0) else nodes
 
@@ -313,7 +315,8 @@ class MemoryPlacement:
         """Return the ids of the suitable nodes that could replace one of the actor's nodes."""
         used = {share.machine for share in self.shares}
         used |= {node for node, since in self._full_since.items() if monotonic() < since + FULL_NODE_BACKOFF_S}
-        return _without_gpus_first(node for node in nodes_satisfying(self._spec.needs) if node not in used)
+        suitable = nodes_satisfying(self._spec.needs, self._name)
+        return _without_gpus_first(node for node in suitable if node not in used)
 
     def repair(self, client: LogClient) -> None:
         """Move the log off lost and draining nodes, and onto spare nodes if there are any.

@@ -58,7 +58,7 @@ def nodes_with_free_resources(spec: ActorSpec) -> tuple[str, ...]:
     replicas_per_node = math.ceil(spec.replicas / count)
     on_each = {name: amount * replicas_per_node for name, amount in spec.ray.resources.items() if name != "CPU"}
     on_first = spec.ray.resources | on_each
-    candidates = dict.fromkeys((*spec.machines, *first_nodes(None, spec.needs)))
+    candidates = dict.fromkeys((*spec.machines, *first_nodes(None, spec.needs, spec.name)))
     while (free := free_resources_by_node()) is not None:
         usable = [node for node in candidates if _covers(free.get(node, {}), on_each)]
         first = next((node for node in usable if _covers(free.get(node, {}), on_first)), None)

@@ -49,7 +49,7 @@ class SpreadPlanner:
         here = this_node_id()
         if not self.is_possible or here in draining():
             return ()
-        if len(nodes := choose_nodes(spec.memories, None, spec.needs)) == 1:
+        if len(nodes := choose_nodes(self._name, spec.memories, None, spec.needs)) == 1:
             return ()
         nodes = (here, *(node for node in nodes if node != here))[: len(nodes)]
         membership = LogDirectory(spec.shared_memory_name(self._name, here)).membership

@@ -87,7 +87,7 @@ class Group:
         validated_transport(transport)
         check_storage_path(storage_path)
         space, name = resolve_namespace(name, namespace)
-        nodes = choose_nodes(memories, machines)
+        nodes = choose_nodes(full_name(space, name), memories, machines)
         if len(nodes) > 1:
             nodes = tuple(dict.fromkeys((*nodes, *first_nodes())))
         ranks = Ranks(processes, len(nodes))

@@ -199,10 +199,14 @@ def never_visible(storage):
 
 @pytest.mark.world(nodes=5)
 def test_nodes_with_gpus_are_used_last(world):
-    nodes = placement.choose_nodes(5, 5)
+    nodes = placement.choose_nodes("a", 5, 5)
     world.linker.patch(placement, "nodes_with_gpus", lambda: {nodes[0], nodes[2]})
-    assert {*placement.choose_nodes(3, None)} == {*placement.choose_nodes(3, 3)} == {nodes[1], nodes[3], nodes[4]}
-    assert len({*placement.choose_nodes(5, 4)} & {nodes[0], nodes[2]}) == 1
+    assert (
+        {*placement.choose_nodes("a", 3, None)}
+        == {*placement.choose_nodes("a", 3, 3)}
+        == {nodes[1], nodes[3], nodes[4]}
+    )
+    assert len({*placement.choose_nodes("a", 5, 4)} & {nodes[0], nodes[2]}) == 1
 
 
 @pytest.fixture

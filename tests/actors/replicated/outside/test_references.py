@@ -153,7 +153,8 @@ def test_transfers_conserve_money_through_kills_a_lost_node_and_a_restart(seed):
         accounts = [create(Account, name=name) for name in "ab"]
         bank, world = create(Bank, accounts, name="bank"), cluster._world
         faults = [*(lambda each=each: cluster.kill_leader(each) for each in (bank, *accounts))]
-        faults += [lambda: world.lose_node(world.kernel.nodes[1]), cluster.restart]
+        node = world.ray.actor_processes()["bank/memory-1"].node
+        faults += [lambda: world.lose_node(node), cluster.restart]
         for number, fault in enumerate(faults):
             for entry in range(4 * number, 4 * number + 4):
                 bank.transfer.remote(entry, 1 + entry % 2)

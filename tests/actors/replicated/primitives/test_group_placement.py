@@ -12,6 +12,8 @@ def agree(rank):
 
 @pytest.mark.world(nodes=4)
 def test_a_participant_can_join_on_a_node_without_a_memory(world):
-    rayrdma.Group("group", processes=2)
-    assert in_client(world, agree, 1, node=world.kernel.nodes[3]).result(30) == 1
+    shares = rayrdma.Group("group", processes=2)._info.log_directory().segments.shares
+    (host,) = [share.host for share in shares if not share.memories]
+    node = world.ray.actor_processes()[f"group/memory-{host}"].node
+    assert in_client(world, agree, 1, node=node).result(30) == 1
     assert agree(0) == 1
