@@ -55,8 +55,9 @@ from rayrdma.actors.replicated.directory.create import (
     create_stand_alone,
     find_in_known_pool,
 )
-from rayrdma.actors.replicated.directory.existing import construction_lock, find_existing
+from rayrdma.actors.replicated.directory.existing import check_not_constructing, construction_lock, find_existing
 from rayrdma.actors.replicated.directory.lookup import build_actor_spec
+from rayrdma.actors.replicated.directory.name_lock import ConstructionLock
 from rayrdma.actors.replicated.directory.namespaces import resolve_namespace
 from rayrdma.actors.replicated.directory.ray_client import run_in_cluster
 from rayrdma.actors.replicated.directory.ray_proxy import check_ray_name_is_free, publish_proxy
@@ -285,32 +286,40 @@ class ReplicatedClass(ClassStandIn[T_co]):
         space, name = resolve_namespace(self._name, self._namespace) if self._name else (None, "")
         if self._storage_path and not name:
             raise UsageError("a stored actor needs a name, by which it is restored. Add .options(name=...).")
-        storage = resolve_storage(full_name(space or "", name), self._storage_path, self._settings)
-        if self._shares and name and (known := find_in_known_pool(self._shares, full_name(space or "", name), storage)):
-            return self._handle_of_existing(accept_existing(known, self.label, storage, self._get_if_exists))
-        if self._settings.ray.is_detached and name and not self._shares:
-            check_ray_name_is_free(full_name(space or "", name), space)
-        if not name or self.ready_made:  # a primitive's constructor has no effects, so it saves the extra lookup
-            return self._construct(name, space, storage, args, kwargs)
         qualified = full_name(space or "", name)
+        storage = resolve_storage(qualified, self._storage_path, self._settings)
+        if not name:
+            return self._construct(name, space, storage, args, kwargs)
+        check_not_constructing(qualified)
+        # Try the shortcut only if the name may well be taken. Otherwise it would only delay the creation.
+        if self._shares and self._get_if_exists and (known := find_in_known_pool(self._shares, qualified, storage)):
+            return self._handle_of_existing(accept_existing(known, self.label, storage, get_if_exists=True))
+        if self._settings.ray.is_detached and not self._shares:
+            check_ray_name_is_free(qualified, space)
+        if self.ready_made:  # a primitive's constructor has no effects, so it needs no lookup before it runs
+            return self._construct(name, space, storage, args, kwargs)
         if not self._shares:
             running = self._published(qualified, accept_running, qualified, self.label, storage, self._get_if_exists)
             if running is not None:
                 return self._handle_of_existing(running)
-        with construction_lock(qualified):
-            if (existing := self._find_or_restore(name, space, storage)) is not None:
+        with construction_lock(qualified) as lock:
+            if (existing := self._find_or_restore(name, space, storage, lock)) is not None:
                 return self._handle_of_existing(existing)
-            return self._construct(name, space, storage, args, kwargs)
+            return self._construct(name, space, storage, args, kwargs, lock)
 
-    def _find_or_restore(self, name: str, space: str | None, storage: Storage | None) -> ActorRef | None:
+    def _find_or_restore(
+        self, name: str, space: str | None, storage: Storage | None, lock: ConstructionLock
+    ) -> ActorRef | None:
         """Return the actor that has a name, or None. A stored one is restored, with the options of this class."""
         qualified = full_name(space or "", name)
         pool = self._shares or ""
-        ref = self._published(qualified, find_existing, qualified, name, self.label, storage, self._get_if_exists, pool)
+        ref = self._published(
+            qualified, find_existing, qualified, name, self.label, storage, self._get_if_exists, pool, lock
+        )
         if ref is not None or storage is None or not run_in_cluster(is_stored, storage.place):
             return ref
         try:
-            return self._create_stand_alone(name, self._build_spec(name, space, b"", NO_CODE, storage))
+            return self._create_stand_alone(name, self._build_spec(name, space, b"", NO_CODE, storage), lock)
         except NotRestored:
             if run_in_cluster(is_stored, storage.place):
                 raise
@@ -320,9 +329,15 @@ class ReplicatedClass(ClassStandIn[T_co]):
         return self._make_handle(ref, _describe_for_pool(self._kind, b"", self.ready_made)[2])
 
     def _construct(
-        self, name: str, space: str | None, storage: Storage | None, args: tuple[Any, ...], kwargs: dict[str, Any]
+        self,
+        name: str,
+        space: str | None,
+        storage: Storage | None,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        lock: ConstructionLock | None = None,
     ) -> Handle:
-        """Run the constructor, and create an actor from its instance."""
+        """Run the constructor, and create an actor from its instance. Without a ``lock``, the creation takes one."""
         args, kwargs = tuple(map(_resolved, args)), {key: _resolved(each) for key, each in kwargs.items()}
         actor_id = secrets.token_hex(POOLED_ACTOR_ID_DIGITS // 2) if self._shares else uuid.uuid4().hex
         name = name or f"{self._kind.__name__}-{actor_id if self._shares else actor_id[:8]}"
@@ -334,24 +349,26 @@ class ReplicatedClass(ClassStandIn[T_co]):
             with new.constructing(space):
                 value = construct(self._kind, args, kwargs, self._settings.ray.env_vars, loop)
             new.give_handle_to(value)
-            handle = self._create_in_pool(self._shares, value, space, name, actor_id, storage) if self._shares else None
-            if handle is not None:
-                return handle
+            if self._shares:
+                handle = self._create_in_pool(self._shares, value, space, name, actor_id, storage, lock)
+                if handle is not None:
+                    return handle
             check_copyable(value, is_strict=True)
             limits = {} if loop is None else concurrency_limits(self._kind, dict(self._settings.ray.concurrency))
             first = dump_with_code(value) if loop is None else loop.first_snapshot(value, limits)
         first = self._validated_state(first)
         code = bundle_class(self._kind, self._reads, value)
         spec = replace(self._build_spec(name, space, first, code, storage), origin=actor_id)
-        ref = self._create_stand_alone(name, spec)
+        ref = self._create_stand_alone(name, spec, lock)
         if space is None and not (self._settings.ttl or self._settings.ray.has_lifetime):
             warn_at_exit(ref.name)
         return self._make_handle(ref, code.version)
 
-    def _create_stand_alone(self, name: str, spec: ActorSpec) -> ActorRef:
+    def _create_stand_alone(self, name: str, spec: ActorSpec, lock: ConstructionLock | None) -> ActorRef:
         """Create or find a stand-alone actor."""
         qualified = full_name(spec.namespace or "", name)
-        ref = self._published(qualified, create_stand_alone, name, spec, self._get_if_exists, self._storage_path == "")
+        meant_to_end = self._storage_path == ""
+        ref = self._published(qualified, create_stand_alone, name, spec, self._get_if_exists, meant_to_end, lock)
         assert ref is not None
         return ref
 
@@ -404,7 +421,14 @@ class ReplicatedClass(ClassStandIn[T_co]):
         return first
 
     def _create_in_pool(
-        self, pool: str, value: Any, space: str | None, name: str, actor_id: str, storage: Storage | None
+        self,
+        pool: str,
+        value: Any,
+        space: str | None,
+        name: str,
+        actor_id: str,
+        storage: Storage | None,
+        lock: ConstructionLock | None,
     ) -> Handle | None:
         """Create an actor with the initial state ``value`` in a pool, and return its handle.
 
@@ -430,7 +454,7 @@ class ReplicatedClass(ClassStandIn[T_co]):
             call_deadline=settings.call_deadline,
         )
         new = NewMember(pool, record, pooled, storage, settings.transport)
-        ref = run_in_cluster(create_pooled, name, new, self._get_if_exists, self._storage_path == "")
+        ref = run_in_cluster(create_pooled, name, new, self._get_if_exists, self._storage_path == "", lock)
         return None if ref is None else self._make_handle(ref, version)
 
     def _make_handle(self, info: ActorRef, version: str) -> Handle:

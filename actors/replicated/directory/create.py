@@ -20,7 +20,7 @@ from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef, find_runni
 from rayrdma.actors.replicated.caller.refs.exit_snapshots import snapshot_at_exit
 from rayrdma.actors.replicated.caller.refs.pooled_ref import PooledRef, PoolRef, pool_of
 from rayrdma.actors.replicated.directory.lookup import DIRECTORY, find_pooled, open_pool
-from rayrdma.actors.replicated.directory.name_lock import MoveLock, NameLock, NameLockLost
+from rayrdma.actors.replicated.directory.name_lock import ConstructionLock, MoveLock, NameLock, NameLockLost
 from rayrdma.actors.replicated.directory.pool_registry import (
     LOOKUP_RETRY_TIMEOUT_S,
     POOL_GONE_ERRORS,
@@ -101,13 +101,20 @@ def touch_member(found: PooledRef | None) -> PooledRef | None:
     return None
 
 
-def create_pooled(name: str, request: NewMember, get_if_exists: bool, meant_to_end: bool) -> ActorRef | None:
+def _lock_unless_held(name: str, held: NameLock | None) -> contextlib.AbstractContextManager[NameLock]:
+    return NameLock(name) if held is None else contextlib.nullcontext(held)
+
+
+def create_pooled(
+    name: str, request: NewMember, get_if_exists: bool, meant_to_end: bool, held: ConstructionLock | None = None
+) -> ActorRef | None:
     """Create an actor in its pool, or return the pooled actor that already has its name.
 
     Args:
         name: the actor's name without its namespace.
         get_if_exists: whether to return an existing actor of this name instead of raising ValueError.
         meant_to_end: whether to omit the notice that an actor without storage ends with its Ray cluster.
+        held: the name's lock, if the caller holds it.
     Returns:
         The actor's reference, or None if the caller must use `create_stand_alone` instead. That happens if a
         stand-alone actor has the name, or if the pool's processes cannot import the actor's modules.
@@ -117,10 +124,11 @@ def create_pooled(name: str, request: NewMember, get_if_exists: bool, meant_to_e
         ValueError: the name is taken.
     """
     record, deadline = request.record, monotonic() + LOOKUP_RETRY_TIMEOUT_S
+    is_named = record.namespace is not None
     while True:
-        with contextlib.nullcontext() if record.namespace is None else NameLock(record.name) as lock:
+        with _lock_unless_held(record.name, held) if is_named else contextlib.nullcontext() as lock:
             found, is_stand_alone = None, False
-            if record.namespace is not None:
+            if is_named and not (held and held.was_just_free()):
                 found, is_stand_alone = find_pooled(record.name, name, request.storage, request.pool)
             if is_stand_alone:
                 return None
@@ -135,7 +143,7 @@ def create_pooled(name: str, request: NewMember, get_if_exists: bool, meant_to_e
             except MISSING_CODE_ERRORS:
                 return None
             except NameLockLost:
-                pass
+                held = None
             except PoolFull as full:
                 if monotonic() + full.seconds > deadline:
                     raise
@@ -148,7 +156,7 @@ def create_pooled(name: str, request: NewMember, get_if_exists: bool, meant_to_e
         return accept_existing(ref, record.kind, request.storage, get_if_exists)
     if request.storage is not None:
         warn_if_storage_differs(ref.log.name, ref.spec.storage, request.storage)
-    elif record.namespace is not None and not meant_to_end:
+    elif is_named and not meant_to_end:
         warn_not_stored(record.name)
     return ref
 
@@ -203,10 +211,13 @@ def accept_running(name: str, kind: str, storage: Storage | None, get_if_exists:
     return accept_existing(running, kind, storage, get_if_exists)
 
 
-def create_stand_alone(name: str, spec: ActorSpec, get_if_exists: bool, meant_to_end: bool) -> ActorRef:
+def create_stand_alone(
+    name: str, spec: ActorSpec, get_if_exists: bool, meant_to_end: bool, held: NameLock | None = None
+) -> ActorRef:
     """Create a stand-alone actor with `create_actor`, and return its reference.
 
     If a pooled actor already has the name, return that actor or raise an error, as `accept_existing` decides.
+    `create_pooled` describes the arguments of the same names.
     """
     qualified_name = full_name(spec.namespace or "", name)
     if spec.namespace is None:
@@ -215,11 +226,12 @@ def create_stand_alone(name: str, spec: ActorSpec, get_if_exists: bool, meant_to
     if (running := accept_running(qualified_name, spec.kind, spec.storage, get_if_exists)) is not None:
         return running
     while True:
-        with contextlib.suppress(NameLockLost), NameLock(qualified_name) as lock:
+        with contextlib.suppress(NameLockLost), _lock_unless_held(qualified_name, held) as lock:
             if (found := touch_member(find_pooled(qualified_name, name, spec.storage)[0])) is not None:
                 return accept_existing(found, spec.kind, spec.storage, get_if_exists)
             lock.check()
             return create_actor(name, spec, DIRECTORY, get_if_exists, meant_to_end)
+        held = None  # the lock was taken over, so wait for it again
 
 
 def leave_pool(ref: ActorRef, reason: str) -> ActorRef:

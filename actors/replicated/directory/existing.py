@@ -10,35 +10,47 @@ from rayrdma.actors.ray_support.nodes import actor_names
 from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef, find_global_actor
 from rayrdma.actors.replicated.directory.create import accept_existing, accept_running, touch_member
 from rayrdma.actors.replicated.directory.lookup import find_pooled
-from rayrdma.actors.replicated.directory.name_lock import NameLock
+from rayrdma.actors.replicated.directory.name_lock import ConstructionLock
 from rayrdma.actors.replicated.spec.actor_spec import Storage
 from rayrdma.model.errors import UsageError
 
 _CONSTRUCTED: ContextVar[tuple[str, ...]] = ContextVar("the names whose constructors are running", default=())
 
 
-@contextmanager
-def construction_lock(name: str) -> Iterator[None]:
-    """Keep all other creators of a full name waiting, so that only one of them runs the constructor."""
+def check_not_constructing(name: str) -> None:
+    """Raise UsageError if the caller is the constructor of this full name, because it would wait for its own lock."""
     if name in _CONSTRUCTED.get():
         raise UsageError(
             f"the constructor of {name!r} cannot get that actor, which does not exist yet; "
-            "use ray.get_runtime_context().current_actor"
+            "use ray.get_runtime_context().current_actor, or another name"
         )
+
+
+@contextmanager
+def construction_lock(name: str) -> Iterator[ConstructionLock]:
+    """Keep all other creators of a full name waiting, so that only one of them runs the constructor."""
     token = _CONSTRUCTED.set((*_CONSTRUCTED.get(), name))
     try:
-        # The name's own lock is taken inside the block, and under Ray Client by another process.
-        with NameLock(f"\0constructor of {name}"):
-            yield
+        with ConstructionLock(name) as lock:
+            yield lock
     finally:
         _CONSTRUCTED.reset(token)
 
 
 def find_existing(
-    name: str, short_name: str, kind: str, storage: Storage | None, get_if_exists: bool, pool: str
+    name: str,
+    short_name: str,
+    kind: str,
+    storage: Storage | None,
+    get_if_exists: bool,
+    pool: str,
+    lock: ConstructionLock,
 ) -> ActorRef | None:
     """Return the running or pooled actor of a full name, or None. Raise as `accept_existing` does."""
     member, is_stand_alone = find_pooled(name, short_name, storage, pool)
+    if member is None and not is_stand_alone:
+        lock.record_free()
+        return None
     found: ActorRef | None = touch_member(member)
     if is_stand_alone:
         if (running := accept_running(name, kind, storage, get_if_exists)) is not None:

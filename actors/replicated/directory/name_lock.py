@@ -1,17 +1,18 @@
 """A cluster-wide lock per actor name, because a name may be taken in any pool or by a stand-alone actor.
 
 The lock is a lease in Ray's key-value store. A background job of the holder renews it for as long as needed, which
-may include the restore of a pool. A waiter takes the lock over once the renewals have stopped. The holder may only have
-been paused, so it calls `NameLock.check` immediately before it takes the name.
+may include a constructor and the restore of a pool. A waiter takes the lock over once the renewals have stopped. The
+holder may only have been paused, so it calls `NameLock.check` immediately before it takes the name.
 """
 
 from __future__ import annotations
 
+import math
 import time
 import uuid
 from collections.abc import Callable
 from hashlib import blake2b
-from typing import Self
+from typing import Any, Self
 
 from ray.experimental.internal_kv import _internal_kv_del, _internal_kv_get, _internal_kv_put
 from ray.util.client import ray as ray_client
@@ -27,6 +28,8 @@ LEASE_S = 5.0
 RENEWALS_PER_LEASE = 10
 POLL_INTERVAL_S = 0.005
 UPGRADE_POLL_INTERVAL_S = 0.05
+LOOKUP_VALID_S = 0.05
+"""How long a name counts as free after a lookup under its lock. That is brief, because a restore takes no lock."""
 
 
 class NameLockLost(EnvironmentProblem):
@@ -110,6 +113,24 @@ class NameLock:
         self._renewer.cancel()
         if self._renewals:
             _internal_kv_del(_renewal_key(self._token), namespace=NAMESPACE)
+
+
+class ConstructionLock(NameLock):
+    """A name's lock, which a creator holds from its lookup, through the constructor, until it has taken the name."""
+
+    _found_free_at = -math.inf
+
+    def __getstate__(self) -> dict[str, Any]:
+        """Return a copy for the task that acts for a Ray Client. It can check the lock, but has another clock."""
+        return vars(self) | {"_renewer": None, "_requested_at": -math.inf, "_found_free_at": -math.inf}
+
+    def record_free(self) -> None:
+        """Record that a lookup has just found no actor of this name."""
+        self._found_free_at = monotonic()
+
+    def was_just_free(self) -> bool:
+        """Return whether the name was free so recently that another lookup is unnecessary."""
+        return monotonic() < self._found_free_at + LOOKUP_VALID_S
 
 
 class UpgradeLock(NameLock):

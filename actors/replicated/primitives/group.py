@@ -23,6 +23,7 @@ from rayrdma.actors.replicated.api.joined import Joined
 from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
 from rayrdma.actors.replicated.code.bundle import bundle_class
 from rayrdma.actors.replicated.directory.create import create_stand_alone
+from rayrdma.actors.replicated.directory.existing import check_not_constructing
 from rayrdma.actors.replicated.directory.history import protect_history
 from rayrdma.actors.replicated.directory.namespaces import resolve_namespace
 from rayrdma.actors.replicated.hosting.placement import choose_nodes
@@ -87,6 +88,7 @@ class Group:
         validated_transport(transport)
         check_storage_path(storage_path)
         space, name = resolve_namespace(name, namespace)
+        check_not_constructing(full_name(space, name))
         nodes = choose_nodes(full_name(space, name), memories, machines)
         if len(nodes) > 1:
             nodes = tuple(dict.fromkeys((*nodes, *first_nodes())))
