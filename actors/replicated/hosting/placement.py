@@ -87,7 +87,11 @@ def choose_nodes(name: str, memories: int, machines: int | None, needs: Needs = 
         return nodes
     candidates = nodes if machines is None else nodes_satisfying(needs, name)
     chosen = tuple(itertools.islice(_without_gpus_first(candidates), machines or memories))
-    return tuple(sorted(chosen, key=lambda node: node != nodes[0])) if len(chosen) >= (machines or 0) else nodes
+    if len(chosen) < (machines or 0):  # a node has failed since the first probe
+        return nodes
+    # The name only selects the nodes. They are listed by address, so that equal sets get equal host numbers.
+    address = addresses()
+    return tuple(sorted(chosen, key=lambda node: (node != nodes[0], address.get(node, ""), node)))
 
 
 def _without_gpus_first(nodes: Iterable[str]) -> Iterator[str]:

@@ -33,6 +33,7 @@ def test_a_node_that_fails_during_the_choice_of_nodes_is_no_usage_error(monkeypa
     monkeypatch.setattr(nodes, "this_node_id", lambda: "a")
     monkeypatch.setattr(nodes, "_nodes_not_draining", list)
     monkeypatch.setattr("rayrdma.actors.replicated.hosting.placement.nodes_with_gpus", set)
+    monkeypatch.setattr("rayrdma.actors.replicated.hosting.placement.addresses", dict)
     needs = Mock(first=lambda count, *_: next(reachable))  # a second probe could find fewer nodes
     assert choose_nodes("visits", 3, None, needs) == ("a", "b", "c")
 

@@ -5,8 +5,8 @@ import time
 import pytest
 
 import rayrdma
-from rayrdma.actors.ray_support.nodes import addresses, this_node_id
-from rayrdma.actors.replicated.hosting.placement import choose_nodes
+from rayrdma.actors.ray_support.nodes import addresses, nodes_satisfying, this_node_id
+from rayrdma.clusters.needs import ANY
 from tests.simulated import restart_cluster
 from tests.tally import Tally
 
@@ -24,6 +24,7 @@ CREATORS = {
 def test_the_actors_of_one_creator_do_not_share_three_nodes(world, create):
     placements = [create(f"shop-{number}").spec.machines for number in range(3)]
     assert {nodes[0] for nodes in placements} == {this_node_id()}
+    assert all(list(nodes[1:]) == sorted(nodes[1:], key=addresses().get) for nodes in placements)
     assert len({node for nodes in placements for node in nodes}) > 3
 
 
@@ -40,7 +41,7 @@ def test_an_actor_is_restored_on_the_same_hosts(world):
 @pytest.mark.slow
 def test_the_next_node_in_the_order_of_the_name_replaces_a_lost_one(world):
     tally = Tally.options(name="tally").remote()
-    first, lost, third, spare, *others = [addresses()[node] for node in choose_nodes("tally", 6, 6)]
+    first, lost, third, spare, *others = [addresses()[node] for node in nodes_satisfying(ANY, "tally")]
     assert spare != min(spare, *others), "the address order would choose the same node"
     world.lose_node(next(node for node in world.kernel.nodes if node.address == lost))
     time.sleep(80)
