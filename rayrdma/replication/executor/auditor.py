@@ -35,7 +35,7 @@ from rayrdma.replication.executor.commands import (
     refusal,
 )
 from rayrdma.replication.executor.follower import Follower, read_report
-from rayrdma.replication.executor.follower_trials import FollowerTrials
+from rayrdma.replication.executor.follower_trials import FailedTrial, FollowerTrials
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.serde.values import dump
 from rayrdma.replication.state_machine.execution import StrayThreads
@@ -247,7 +247,7 @@ class Auditor(Follower):
     def _log_state(self, actors: Actors) -> bytes:
         """Return the state of some actors for an outcome, or empty bytes if it cannot be copied."""
         if state := self.export_state(actors):
-            self.verifier.reset(actors)
+            self._on_state_logged(actors)
             for actor in actors:
                 self._unaudited.pop(actor, None)
             self._states_in_flight += actors if self.unverified else ()
@@ -360,7 +360,7 @@ class Auditor(Follower):
 
     def due_audits(self) -> Sequence[Audit] | None:
         now = self.current_moment().time_ns
-        audits = self._audits_for(self._unlogged_findings().items())  # this replica made those trials as a follower
+        audits = self._audits_for(self._failed_trials())  # this replica made those trials as a follower
         for actor in self.verifier.take_undigested():  # the previous leader did not live to audit these
             self._unaudited[actor] = COMMANDS_PER_LARGE_AUDIT
         is_waiting = bool(self.unverified) or (self.trials is not None and self.trials.is_pending)
@@ -389,13 +389,17 @@ class Auditor(Follower):
                 audits.append(Audit(actor))
         return audits if audits or deferred or has_postponed or is_waiting else None
 
-    def _audits_for(self, findings: Iterable[tuple[Finding, str]]) -> list[Audit]:
-        """Return the audits that log the new findings of trials, and replace the calls that were tried by a state."""
-        return [Audit(actor, STATE, (each,)) for each, actor in findings if each.method not in self.findings]
+    def _audits_for(self, trials: Iterable[FailedTrial]) -> list[Audit]:
+        """Return the audits that log the findings of trials, and the states that replace the calls at fault."""
+        return [
+            Audit(actor, STATE, (finding,))
+            for finding, actor, slot in trials
+            if finding.method not in self.findings or slot > self._repaired_at.get(actor, 0)
+        ]
 
     def receive_report(self, arguments: bytes) -> Sequence[Audit]:
         report = read_report(arguments)
-        audits = self._audits_for(report.findings)
+        audits = self._audits_for(report.failed_trials)
         self.verifier.varying |= dict.fromkeys(report.varying)
         self._may_vary = {names for each in report.differences.values() for names in each.varying}
         if not report.differences and report.slot:

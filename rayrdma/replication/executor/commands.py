@@ -39,6 +39,7 @@ class MethodInfo:
         changes_globals: whether the last watched call changed a global, which a trial would change again.
         large_trials: how many calls were tried on a state of `COSTLY_CHECK_BYTES` or more.
         needs_set_for_trial: whether a call has found the state too slow to pickle for a trial without a reason.
+        is_on_trial: whether this follower has a trial of it that is running, lost, or failed but not logged.
         has_lost_trial: whether a trial in a fork has failed, so that this follower tries the next call itself.
         number: the largest integer argument that is known not to exceed an explicit ``state_bytes``.
         recheck_at_ns: the log time at which such a limit needs its next check.
@@ -56,6 +57,7 @@ class MethodInfo:
     changes_globals: bool = False
     large_trials: int = 0
     needs_set_for_trial: bool = False
+    is_on_trial: bool = False
     has_lost_trial: bool = False
     number: int = 0
     recheck_at_ns: int = 0

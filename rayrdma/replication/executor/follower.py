@@ -29,7 +29,7 @@ from rayrdma.replication.consensus.interface import BackgroundCall, Call, Moment
 from rayrdma.replication.consensus.sessions import Sessions
 from rayrdma.replication.executor.commands import COSTLY_CHECK_BYTES, Actors, MethodInfo
 from rayrdma.replication.executor.deferred_digest import DeferredDigest
-from rayrdma.replication.executor.follower_trials import FollowerTrials, Verdict
+from rayrdma.replication.executor.follower_trials import FailedTrial, FollowerTrials, Verdict
 from rayrdma.replication.serde.array_digests import old_array_digests
 from rayrdma.replication.serde.calls import pack_exception
 from rayrdma.replication.serde.sets import has_own_set
@@ -60,18 +60,18 @@ class Report(Record, frozen=True):
         slot: if there are no differences, the follower has reproduced the log up to this slot.
         differences: the actors for which the follower needs the leader's state, by actor id.
         varying: the methods whose results differ between replicas although the states are equal.
-        findings: what the follower's trials have found, each with the id of its actor.
+        failed_trials: what the follower's trials have found.
     """
 
     slot: int
     differences: dict[str, Difference]
     varying: tuple[MethodNames, ...] = ()
-    findings: tuple[tuple[Finding, str], ...] = ()
+    failed_trials: tuple[FailedTrial, ...] = ()
 
     @property
     def needs_action(self) -> bool:
         """Whether the follower repeats this report until the leader has logged a state."""
-        return bool(self.differences or self.findings)
+        return bool(self.differences or self.failed_trials)
 
 
 class Follower(Sessions, ABC):
@@ -204,7 +204,7 @@ class Follower(Sessions, ABC):
                 self.size += weight_of(stored.inputs)
         self._execution.cursor = None
         self._execution.other_results = []
-        if stored is not None and call is not None and (stored.sample is not None or call[0].has_lost_trial):
+        if stored is not None and call is not None and (stored.sample is not None or call[0].is_on_trial):
             result = self._replay_sample(call, stored.sample, (method, arguments, moment))
         else:
             result = self.machine.call(method, arguments, moment)
@@ -231,28 +231,29 @@ class Follower(Sessions, ABC):
         return result
 
     def _replay_sample(self, call: tuple[MethodInfo, Actors], sample: Sample | None, command: Call) -> bytes:
-        """Replay a command for which a trial may be due, and return its result."""
+        """Replay a command that may need a trial, or whose method is on trial. Return its result."""
         info, actors = call
-        is_due = info.has_lost_trial or (sample is not None and sample.needs_trial)
-        may_try = actors[0] not in self.verifier.differences and not self.is_deferred(actors[0])
-        if self.trials is not None and is_due and may_try:
-            result = self._replay_with_trial(self.trials, info, actors, command)
-        else:
-            result = self.machine.call(*command)
-        if sample is not None:
-            self.size = sample.size
-        return result
-
-    def _replay_with_trial(self, trials: FollowerTrials, info: MethodInfo, actors: Actors, command: Call) -> bytes:
+        trials = self.trials
         run = partial(self.machine.call, *command)
-        if not (info.has_lost_trial or self._takes_trial(info, actors, command)):
-            return run()
+        is_tried = trials is not None and self._needs_trial(info, actors, sample, command)
+        if trials is not None and (is_tried or info.is_on_trial):
+            trials.record_call(info, actors[0], self._slot)
 
         def copy_state() -> Verdict:
             expected = cache(partial(state_digest, partial(self.state_digest, actors, False)))
             return partial(self.copy_for_trial(info, actors[0], command), expected)
 
-        return trials.replay(info, actors[0], copy_state, run)
+        result = trials.replay(info, copy_state, run) if trials is not None and is_tried else run()
+        if sample is not None:
+            self.size = sample.size
+        return result
+
+    def _needs_trial(self, info: MethodInfo, actors: Actors, sample: Sample | None, command: Call) -> bool:
+        if actors[0] in self.verifier.differences or self.is_deferred(actors[0]):  # this state proves nothing
+            return False
+        return info.has_lost_trial or (
+            sample is not None and sample.needs_trial and self._takes_trial(info, actors, command)
+        )
 
     def _takes_trial(self, info: MethodInfo, actors: Actors, command: Call) -> bool:
         """Return whether a call that is due deserves a trial, although its state is not cheap. If so, count it.
@@ -398,7 +399,7 @@ class Follower(Sessions, ABC):
         """Forget what was known about the earlier state of some actors, which now have a state from the log."""
         if any(map(self._is_digesting, actors)):
             self._deferred_digest = None
-        self.verifier.reset(actors)
+        self._on_state_logged(actors)
         self._unchecked.difference_update(actors)
 
     def _add_findings(self, findings: Sequence[Finding]) -> None:
@@ -410,16 +411,17 @@ class Follower(Sessions, ABC):
         """Forget the findings about the methods whose names have this prefix, because their class was upgraded."""
         self.findings = {name: why for name, why in self.findings.items() if not name.startswith(prefix)}
         if self.trials is not None:
-            self.trials.forget(prefix)
+            self.trials.forget(lambda name: name.startswith(prefix))
 
-    def _unlogged_findings(self) -> dict[Finding, str]:
-        """Return what this replica's trials have found and the log lacks, each with the id of its actor."""
-        trials = self.trials
-        if trials is None or not trials.is_pending:
-            return {}
-        trials.poll()
-        trials.findings = {each: actor for each, actor in trials.findings.items() if each.method not in self.findings}
-        return trials.findings
+    def _failed_trials(self) -> Sequence[FailedTrial]:
+        """Return what this replica's trials have found, as far as the log does not account for it."""
+        return self.trials.poll(self.findings) if self.trials is not None and self.trials.is_pending else ()
+
+    def _on_state_logged(self, actors: Actors) -> None:
+        """Forget the calls that some actors have executed so far, because the log has their state or their end."""
+        self.verifier.reset(actors)
+        if self.trials is not None:
+            self.trials.on_state_logged(actors)
 
     def cached_result(self, command: Command) -> bytes | None:
         """Return the cached result of a command, or None if the leader may have a different one."""
@@ -434,9 +436,9 @@ class Follower(Sessions, ABC):
         """Return what the leader must learn from this replica, given its last report that had no differences."""
         verifier = self.verifier
         slot = previous.slot if self._unchecked else self._awaited_slot
-        findings = self._unlogged_findings()
-        if verifier.differences or findings or slot > previous.slot or len(verifier.varying) > len(previous.varying):
-            return Report(slot, dict(verifier.differences), (*verifier.varying,), (*findings.items(),))
+        failed = self._failed_trials()
+        if verifier.differences or failed or slot > previous.slot or len(verifier.varying) > len(previous.varying):
+            return Report(slot, dict(verifier.differences), (*verifier.varying,), (*failed,))
         return None
 
     def on_installed(self, slot: int) -> None:
@@ -461,6 +463,8 @@ class Follower(Sessions, ABC):
         self.clock_ns, self.findings, self.verifier.differences, varying = _decode(data) if data else (0, {}, {}, [])
         self.verifier.varying = {names: None for names in varying if names != HAVE_DIGESTS}
         self.verifier.exempt = set() if HAVE_DIGESTS in varying else {*varying}
+        if self.trials is not None:  # the snapshot may have skipped the states that were logged with these findings
+            self.trials.forget(self.findings.__contains__)
 
 
 read_report: Callable[[bytes], Report] = msgspec.msgpack.Decoder(Report).decode

@@ -7,7 +7,7 @@ the copy. Children run one at a time, so that a burst of first calls needs the m
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Container, Iterable
 from typing import NamedTuple, TypeAlias
 
 from rayrdma.replication.consensus.entries import Finding
@@ -23,33 +23,37 @@ PausedFork: TypeAlias = Callable[[Callable[[], bytes]], BackgroundCall | None]
 """Gives a function a private copy of this process, on which it starts at the first poll. Returns None if it cannot."""
 
 
-class _Running(NamedTuple):
-    call: BackgroundCall
-    info: MethodInfo
+class FailedTrial(NamedTuple):
+    """A request to log a finding, and the state of an actor whose calls up to a slot cannot be replayed."""
+
+    finding: Finding
     actor: str
+    slot: int
 
 
 class FollowerTrials:
-    """One replica's trials in the background, and the findings of its trials that the log does not have yet.
-
-    Attributes:
-        findings: those findings, each with the id of the actor whose state the leader has to log.
-    """
+    """One replica's trials in the background, and the failed ones that the log does not account for yet."""
 
     def __init__(self, fork: PausedFork) -> None:
         self._fork = fork
-        self._running: deque[_Running] = deque()
-        self.findings: dict[Finding, str] = {}
+        self._running: deque[tuple[BackgroundCall, MethodInfo]] = deque()
+        self._failed: set[MethodInfo] = set()
+        # For each method that is on trial, the actors that have run it meanwhile, with the slot of the latest such
+        # call. The slot is 0 once the log has a later state of that actor.
+        self._calls: dict[MethodInfo, dict[str, int]] = {}
 
     @property
     def is_pending(self) -> bool:
-        """Whether a trial is still running, or a finding has yet to be logged."""
-        return bool(self._running or self.findings)
+        """Whether a trial is still running, or a failed one has yet to be logged."""
+        return bool(self._calls)
 
-    def replay(
-        self, info: MethodInfo, actor: str, copy_state: Callable[[], Verdict], run: Callable[[], bytes]
-    ) -> bytes:
-        """Replay a command with ``run``, and give it a trial. Return its result."""
+    def record_call(self, info: MethodInfo, actor: str, slot: int) -> None:
+        """Record a call of a method that is on trial, or is about to be."""
+        info.is_on_trial = True
+        self._calls.setdefault(info, {})[actor] = slot
+
+    def replay(self, info: MethodInfo, copy_state: Callable[[], Verdict], run: Callable[[], bytes]) -> bytes:
+        """Replay a recorded call with ``run``, and give it a trial. Return its result."""
 
         def try_in_child() -> bytes:
             verdict = _guarded(copy_state)
@@ -58,32 +62,55 @@ class FollowerTrials:
 
         call = None if info.has_lost_trial else self._fork(try_in_child)
         if call is not None:
-            self._running.append(_Running(call, info, actor))
+            self._running.append((call, info))
             return run()
         info.has_lost_trial = False
         verdict = _guarded(copy_state)
         result = run()
-        if not verdict():
-            self._record(info, actor)
+        self._conclude(info, PASSED if verdict() else DIFFERS)
         return result
 
-    def poll(self) -> None:
-        """Collect the trials that have ended, and let the next one start."""
-        while self._running and self._running[0].call.poll() is not None:
-            call, info, actor = self._running.popleft()
-            result = call.result()
-            if result == DIFFERS:
-                self._record(info, actor)
-            elif result != PASSED:
-                info.has_lost_trial = True
+    def poll(self, logged_findings: Container[str]) -> list[FailedTrial]:
+        """Collect the trials that have ended, and let the next one start. Return what the leader has to log."""
+        while self._running and self._running[0][0].poll() is not None:
+            call, info = self._running.popleft()
+            self._conclude(info, call.result())
+        failed = []
+        for info in [info for info in self._calls if info in self._failed]:
+            requests = [
+                FailedTrial(Finding(name, TRIAL_DIFFERS), actor, slot)
+                for name in info.names
+                for actor, slot in self._calls[info].items()
+                if slot or name not in logged_findings
+            ]
+            if not requests:
+                self._end(info)
+            failed += requests
+        return failed
 
-    def _record(self, info: MethodInfo, actor: str) -> None:
-        self.findings |= {Finding(name, TRIAL_DIFFERS): actor for name in info.names}
+    def _conclude(self, info: MethodInfo, result: bytes) -> None:
+        if result == DIFFERS:
+            self._failed.add(info)
+        elif result != PASSED:
+            info.has_lost_trial = True
+        if info not in self._failed and all(other is not info for _, other in self._running):
+            self._end(info)
 
-    def forget(self, prefix: str) -> None:
-        """Drop what concerns the methods whose names have this prefix, because their class was upgraded."""
-        self._running = deque(each for each in self._running if not each.info.names[0].startswith(prefix))
-        self.findings = {each: actor for each, actor in self.findings.items() if not each.method.startswith(prefix)}
+    def _end(self, info: MethodInfo) -> None:
+        info.is_on_trial = info.has_lost_trial
+        self._failed.discard(info)
+        self._running = deque(each for each in self._running if each[1] is not info)
+        del self._calls[info]
+
+    def on_state_logged(self, actors: Iterable[str]) -> None:
+        """Record that no restore will replay the calls that some actors have executed so far."""
+        for calls in self._calls.values():
+            calls.update((actor, 0) for actor in actors if actor in calls)
+
+    def forget(self, is_obsolete: Callable[[str], bool]) -> None:
+        """Drop the trials of the methods whose names satisfy a condition."""
+        for info in [info for info in self._calls if is_obsolete(info.names[0])]:
+            self._end(info)
 
 
 def _guarded(copy_state: Callable[[], Verdict]) -> Verdict:

@@ -101,7 +101,7 @@ class PoolExecutor(Executor):
         pool.commands[DIVERT_SESSION] = partial(replay_diversion, pool)
 
     def _forget_member(self, actor_id: str) -> None:
-        self.verifier.reset((actor_id,))
+        self._on_state_logged((actor_id,))
         self._unchecked.discard(actor_id)
         self._costly.discard(actor_id)
         if self._is_digesting(actor_id):
@@ -199,7 +199,9 @@ class PoolExecutor(Executor):
         return any(record.since for record in self._records(actors))
 
     def class_of(self, actor: str) -> type:
-        return self._pool.loaded[actor].use_modules()
+        member = self._pool.load_member(actor)
+        assert member is not None
+        return member.use_modules()
 
     def is_user_actor(self, actor: str) -> bool | None:
         record = self._pool.records.get(actor)

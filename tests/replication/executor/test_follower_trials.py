@@ -52,7 +52,7 @@ def replicate(calls, fork):
 def finish(trials):
     while trials._running:
         time.sleep(0.005)
-        trials.poll()
+        trials.poll(())
 
 
 def failing_fork(function, timeout_s):
@@ -63,7 +63,7 @@ def failing_fork(function, timeout_s):
 def test_the_method_at_fault_is_reported_or_logged_by_the_follower_when_it_leads(fork):
     follower = replicate([("count",), ("take",), ("count",)], fork)
     report = follower.report(Report(0, {}))
-    assert (report.differences, [each.method for each, _ in report.findings]) == ({}, ["Table.take"])
+    assert (report.differences, [each.finding.method for each in report.failed_trials]) == ({}, ["Table.take"])
     assert [(each.wants, each.findings[0].method) for each in follower.due_audits() if each.findings] == [
         (STATE, "Table.take")
     ]
@@ -71,7 +71,7 @@ def test_the_method_at_fault_is_reported_or_logged_by_the_follower_when_it_leads
 
 def test_after_a_failed_child_the_next_call_is_tried_without_a_fork():
     follower = replicate([("take", False), ("take", False), ("take", False), ("take",), ("take",)], failing_fork)
-    assert [each.method for each in follower.trials.findings] == ["Table.take"]
+    assert [each.finding.method for each in follower.trials.poll(())] == ["Table.take"]
 
 
 def test_trials_run_one_at_a_time(tmp_path):
@@ -83,6 +83,8 @@ def test_trials_run_one_at_a_time(tmp_path):
 
     trials = FollowerTrials(partial(fork_paused_call, timeout_s=60))
     for name in "abc":
-        trials.replay(MethodInfo(name, (name,), True), "", copy_state, bytes)
+        info = MethodInfo(name, (name,), True)
+        trials.record_call(info, "", 1)
+        trials.replay(info, copy_state, bytes)
     finish(trials)
-    assert [each.method for each in trials.findings] == [*"abc"]
+    assert [each.finding.method for each in trials.poll(())] == [*"abc"]

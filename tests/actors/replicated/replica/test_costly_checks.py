@@ -131,6 +131,23 @@ def test_a_dependence_on_the_order_of_a_set_is_found_and_survives_a_restore(opti
         assert rayrdma.get_actor("table").get() == kept
 
 
+def test_the_state_of_every_pooled_actor_that_has_run_the_method_meanwhile_is_logged(monkeypatch):
+    with SimulatedCluster(storage=False) as cluster:
+        actors = [rayrdma.replicated(pool="pool")(Table).remote() for _ in range(7)]
+        for actor in actors:
+            actor.fill(700)
+            actor.open()
+        cluster.advance(3)
+        logged = spy(monkeypatch, Executor, "_log_state")
+        for actor in actors:
+            actor.take()
+        cluster.advance(3)
+        assert len({ids for _, ids in logged}) == len(actors)
+        reports = spy(monkeypatch, Executor, "receive_report")
+        cluster.advance(3)
+        assert reports == []
+
+
 @each_kind
 def test_a_deterministic_method_beside_a_set_is_not_blamed(options):
     with SimulatedCluster(storage=False) as cluster:
