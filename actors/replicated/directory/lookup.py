@@ -249,7 +249,7 @@ def build_actor_spec(
     settings: Settings,
     storage: Storage | None,
     namespace: str | None,
-    name: str = "",
+    name: str,
 ) -> ActorSpec:
     """Choose nodes for a new actor, and return its spec. ``name`` lacks the namespace, and only selects the nodes."""
     needs = Needs(settings.ray.resources | settings.resources, settings.labels)

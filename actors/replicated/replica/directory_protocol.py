@@ -56,5 +56,6 @@ class Directory(Protocol):
         settings: Settings,
         storage: Storage | None,
         namespace: str | None,
+        name: str,
     ) -> ActorSpec:
         """Choose nodes for a new actor and return its spec. `ActorSpec` describes the arguments of the same names."""

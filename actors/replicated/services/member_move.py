@@ -39,7 +39,7 @@ from rayrdma.actors.replicated.persistence.pool_replay import (
 from rayrdma.actors.replicated.persistence.records import Description, Snapshot
 from rayrdma.actors.replicated.replica.directory_protocol import Directory
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, OwnedElsewhere
-from rayrdma.actors.replicated.spec.names import NAMESPACE_SEPARATOR
+from rayrdma.actors.replicated.spec.names import NAMESPACE_SEPARATOR, full_name
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.pools.pool_machine import (
@@ -81,7 +81,8 @@ def _build_spec(directory: Directory, pool: PoolRef, export: bytes, first: bytes
     settings = msgspec.structs.replace(settings, transport=pool.ref.spec.transport)
     if storage is not None:  # a takeover of the pool includes a member that the previous owner was moving out
         storage = replace(storage.for_sibling(record.name, settings), take_over=storage.take_over)
-    spec = directory.build_spec(record.kind, first, read_code(pooled.code), settings, storage, record.namespace)
+    name = record.name.removeprefix(full_name(record.namespace or "", ""))
+    spec = directory.build_spec(record.kind, first, read_code(pooled.code), settings, storage, record.namespace, name)
     return replace(
         spec,
         origin=record.origin,

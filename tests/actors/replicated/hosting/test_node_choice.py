@@ -6,6 +6,7 @@ import pytest
 
 import rayrdma
 from rayrdma.actors.ray_support.nodes import addresses, nodes_satisfying, this_node_id
+from rayrdma.actors.replicated.directory.create import leave_pool
 from rayrdma.clusters.needs import ANY
 from tests.simulated import restart_cluster
 from tests.tally import Tally
@@ -16,6 +17,7 @@ CREATORS = {
     "pools": lambda name: Tally.options(pool=name).remote()._info,
     "named actors": lambda name: Tally.options(name=name).remote()._info,
     "unnamed actors": lambda name: Tally.remote()._info,
+    "former members": lambda name: leave_pool(Tally.options(name=name, pool="shop").remote()._info, "a test"),
 }
 
 
