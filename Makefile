@@ -17,10 +17,12 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 unexport PYTHONDONTWRITEBYTECODE
 # Where make test-tools puts programs.
 export PATH := $(PATH):$(CURDIR)/$(VENV)/minio/bin:$(CURDIR)/$(VENV)/postgresql/bin:$(CURDIR)/$(VENV)/prometheus/usr/bin
+# Where make compare PAGE=1 puts them.
+compare compare-servers: export PATH := $(PATH):$(CURDIR)/$(VENV)/servers/bin
 
 .DEFAULT_GOAL := help
 .PHONY: help setup demo test test-released test-features test-all test-changed test-tools test-simulated test-live \
-	check verbs test-verbs test-cluster test-versions test-browser kills soak bench compare docs lock clean
+	check verbs test-verbs test-cluster test-versions test-browser kills soak bench compare compare-servers docs lock clean
 # tests/suites/definitions.py says which tests each suite has.
 SUITES := $(BIN)/python -m tests.suites
 # Runs a command, and ends the processes that it leaves behind.
@@ -101,9 +103,14 @@ soak: $(STAMP) ## run the soak test: 100 times as many schedules, examples and k
 bench: $(STAMP) ## measure decisions, transports and the simulator on this machine
 	$(BIN)/rayrdma bench
 
-compare: $(STAMP) ## benchmark replicated actors against plain actors, PySyncObj and DBOS (added to .venv), Redis, etcd and Temporal; PAGE=1 rewrites the docs' page
+compare: $(STAMP) $(if $(PAGE),compare-servers) ## benchmark replicated actors against plain actors, PySyncObj and DBOS (added to .venv), Redis, etcd and Temporal; PAGE=1 rewrites the docs' page
 	@$(BIN)/python -m pip install --quiet $(ISOLATION) -e '.[compare]'
 	$(if $(PAGE),$(BIN)/python -m benchmarks.page,$(BIN)/rayrdma compare)
+
+compare-servers: $(STAMP)
+	@for server in redis-server etcd temporal; do command -v $$server >/dev/null || \
+		micromamba create --yes --quiet --prefix $(VENV)/servers -c conda-forge redis-server etcd temporalio-cli || \
+		{ echo "compare: $$server was not found; install it, or micromamba, which then installs it" >&2; exit 2; }; done
 
 docs: $(STAMP) ## build the manual in docs/_build, running the commands of the tutorial and the command reference
 	$(BIN)/python -m sphinx -q -W --keep-going -b html docs docs/_build

@@ -1,7 +1,7 @@
 """The cost of idle actors on three emulated nodes, beside plain actors: python -m benchmarks.idle
 
-On three nodes, each has two Ray actors: a replica, and the host of a log copy. A pool's log grows with its first calls,
-to at most 16 MB of ``/dev/shm``.
+On three nodes, each has two Ray actors: a replica, and the host of a log copy. A pool has the same processes as an
+actor, but its log grows with its first calls, to at most 16 MB of ``/dev/shm``.
 """
 
 from __future__ import annotations
@@ -13,18 +13,18 @@ from pathlib import Path
 import ray
 
 import rayrdma
+from benchmarks.harness import stock_nodes
 from benchmarks.tables import table
 from tests.actors.leftovers import wait_for
 from tests.machines.callers import Texts, on
-from tests.machines.hosts import machines, run, tell
+from tests.machines.hosts import run, tell
 
-SETTLES, SECONDS = 20, 8
+SETTLES, SECONDS = 20, 5
 PLAIN = b"ray::Texts"
 OURS = b"ray::ActorManager", b"ray::LogMemoryHost", b"ray::ReplicaHost"
 KINDS = {
     "An actor on one node": {"machines": 1},
     "An actor on three nodes": {"machines": 3},
-    "A pool on three nodes": {"shares": "pool"},
 }
 
 
@@ -72,7 +72,7 @@ if __name__ == "__main__":
     if sys.argv[1:]:
         main()
     else:
-        with machines():
+        with stock_nodes():
             rows = run("-m", "benchmarks.idle", "on machine 0")
         print(
             table(("", "Ray actors", "Memory, MB", "`/dev/shm`, MB", "CPU, %", "CPU of as many plain actors, %"), rows)

@@ -1,15 +1,14 @@
 """What thousands of objects cost, beside Redis and Ray's actors: ``python -m benchmarks.many``.
 
-With ``--objects 5000``, the script creates 5,000 named actors of each class in a pool, and calls them in turn. A lock's
-call is an acquisition and a release. Most of the creation time is spent in Ray, which ensures that the name is unique,
-so an unnamed actor is created much faster. For the second table, one actor is called while another in its pool, a
-*neighbour*, misbehaves. Each such neighbour has taken part in transactions, so the pool aborts its call instead of
-moving it out.
+The script creates named actors of each class in a pool, and calls them in turn. Most of the creation time is spent in
+Ray, which ensures that the name is unique, so an unnamed actor is created much faster. For the second table, one actor
+is called while another in its pool, a *neighbour*, misbehaves. Each such neighbour has taken part in transactions, so
+the pool aborts its call instead of moving it out. The callers of an actor that does move wait once, while its state is
+copied and its processes start.
 """
 
 import argparse
 import contextlib
-import os
 import shutil
 import socket
 import subprocess
@@ -24,16 +23,17 @@ import ray
 from ray.exceptions import GetTimeoutError
 
 import rayrdma
-from benchmarks.pairs import timed
+from benchmarks.harness import running_replicas, seconds_of, stock_ray
+from benchmarks.state_classes import Jobs
 from benchmarks.tables import label, quartiles, table
-from rayrdma.actors.ray_support.cluster import ray_session
 from rayrdma.actors.replicated.caller.refs.actor_ref import find_running_actor
 from tests.actors.bank import Account
 from tests.actors.leftovers import wait_for
-from tests.actors.object_kills import settled
 from tests.actors.replicated.persistence.test_storing import lose
 
-ACTORS, CALLS = 20, 2_000
+POOLED_ACTORS, PLAIN_ACTORS, CALLS = 3_000, 4, 2_000
+MOVING_BYTES = 5 << 20
+"""More than a pooled actor may hold."""
 
 
 def memory(*pids):
@@ -43,7 +43,7 @@ def memory(*pids):
 
 
 def pids(handle):
-    return [replica.pid for replica in wait_for(lambda: settled(handle), "all replicas")]
+    return [replica.pid for replica in running_replicas(handle)]
 
 
 def make(what, one, count, holders):
@@ -58,14 +58,11 @@ def make(what, one, count, holders):
 
 
 def cost_row(what, actors, creation_s, size):
-    times = [timed(call, actor)() for actor in islice(cycle(actors), CALLS)]
+    times = [seconds_of(call, actor) for actor in islice(cycle(actors), CALLS)]
     return label(what), 1e3 * creation_s / len(actors), size / len(actors) / 1e3, quartiles(times, 1e6)
 
 
 def call(one):
-    if isinstance(one, rayrdma.Lock):
-        one.acquire()
-        return one.release()
     return one.add() if isinstance(one, rayrdma.Counter) else one.put(1)
 
 
@@ -94,30 +91,43 @@ def redis(folder):
 
 class Plain:
     def __init__(self):
-        self._actor = ray.remote(num_cpus=0)(Account._kind).remote()
+        self._actor = ray.remote(Jobs).remote()
 
     def put(self, amount):
-        return ray.get(self._actor.put.remote(amount))
+        return ray.get(self._actor.advance.remote(0))
 
     def pid(self):
-        return ray.get(self._actor.__ray_call__.remote(lambda _: os.getpid()))
-
-
-def primitives(count):
-    first = rayrdma.Counter(storage_path="")._actor
-    for kind in rayrdma.Counter, rayrdma.Lock:
-        yield make(kind.__name__, partial(kind, storage_path=""), count, pids(first))[1]
-    find_running_actor(first.status().pool).stop()
+        return ray.get(self._actor.pid.remote())
 
 
 def user_class(count, folder):
-    """Return the row of a small class, and the times of a transaction and of its neighbours' faults."""
+    """Return the row of a small class, and the times of a transaction, a move and its neighbours' faults."""
     holders = pids(Account.remote())
     accounts, row = make(
         "small class", lambda name: Account.options(name=name, storage_path="").remote(), count, holders
     )
-    times = [timed(rayrdma.together, (a.take, 1), (b.put, 1))() for a, b in pairwise(accounts[:CALLS])]
-    return row, [("A transaction over two actors", quartiles(times, 1e3)), *neighbours(accounts, folder)]
+    times = [seconds_of(rayrdma.transaction, (a.take, 1), (b.put, 1)) for a, b in pairwise(accounts[:CALLS])]
+    transaction = "A transaction over two actors", quartiles(times, 1e3)
+    return row, [
+        transaction,
+        ("The longest call while an actor leaves its pool", move_ms()),
+        *neighbours(accounts, folder),
+    ]
+
+
+def move_ms():
+    """Return the longest call of an actor that outgrows its pool."""
+    account = Account.remote()
+    times = [seconds_of(account.keep, MOVING_BYTES)]
+
+    def has_moved():
+        times.append(seconds_of(account.put, 1))
+        return not account.status().pool
+
+    wait_for(has_moved, "the move")
+    pids(account)
+    account.stop()
+    return max(times) * 1e3
 
 
 def peers(count, folder):
@@ -126,11 +136,11 @@ def peers(count, folder):
             yield make("key in one unreplicated Redis", partial(Key, server), count, [pid])[1]
     began = time.perf_counter()
     actors = []
-    for _ in range(ACTORS):
+    for _ in range(PLAIN_ACTORS):
         actors.append(Plain())
         actors[-1].put(1)
     took = time.perf_counter() - began
-    yield cost_row(f"plain Ray actor ({ACTORS} created)", actors, took, memory(*(actor.pid() for actor in actors)))
+    yield cost_row("plain Ray actor", actors, took, memory(*(actor.pid() for actor in actors)))
 
 
 def neighbours(accounts, folder):
@@ -174,13 +184,12 @@ def stored(count, folder):
 
 def main():
     parser = argparse.ArgumentParser(description="Measure many objects in a pool.")
-    parser.add_argument("--objects", type=int, default=10_000)
+    parser.add_argument("--objects", type=int, default=POOLED_ACTORS)
     count = parser.parse_args().objects
-    with ray_session(), tempfile.TemporaryDirectory() as folder:
-        rows = [*primitives(count)]
+    with tempfile.TemporaryDirectory() as folder, stock_ray():
         class_row, events = user_class(count, Path(folder))
         stored_row, restore = stored(count, Path(folder) / "objects")
-        rows += class_row, stored_row, *peers(count, Path(folder))
+        rows = class_row, stored_row, *peers(count, Path(folder))
     print(table(("", "Creation, ms", "Memory with all replicas, KB", "Call, µs"), rows), end="\n\n")
     print(table(("", "Time, ms"), [*events, restore]))
 

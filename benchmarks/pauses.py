@@ -1,96 +1,82 @@
-"""The longest pauses of an actor with many objects that stays where it is: python -m benchmarks.pauses [CASE...]
+"""Measures filling, first calls and calls on a busy node, beside a plain actor: python -m benchmarks.pauses RECORDS
 
-The script fills an actor with 25,000 or 100,000 instances of a script's class, 500 per call. It then calls two methods
-for the first time, and makes 2,500 more writes. The table has the slowest call of each phase. The neighbour is a pooled
-``Counter``, which shares the pool of a pooled actor.
+A plain actor and a replicated one go through the rows in order, and take turns in each. One caller uses ``.remote()``.
 
-docs/maintainers/determinism.md says which of those calls the leader checks.
+* Filling starts with the actor's first write, and adds 1,000 records per call.
+* The first calls are those of four methods, and follow at once.
+* For 50 calls a second, the caller sleeps for 20 ms after each call.
+* Busy tasks are Ray's, one per core. Busy programs run at the caller's nice level, normally 0, whereas Ray runs the
+  workers of both actors at 15.
 """
 
-import sys
-import threading
+import argparse
+import statistics
 import time
-import uuid
-from concurrent.futures import ThreadPoolExecutor
+
+import ray
 
 import rayrdma
 from benchmarks import tables
-from benchmarks.moves import CALL_INTERVAL_S, slowest_ms, timed
-from rayrdma.actors.ray_support.cluster import ray_session
-from tests.actors.leftovers import wait_for
-from tests.actors.object_kills import settled
+from benchmarks.harness import busy_programs, busy_tasks, running_replicas, stock_ray, take_for, time_call
+from benchmarks.state_classes import Jobs
+from benchmarks.states import fill, updates
 
-ROWS_PER_CALL, CALLS, EARLY_CALLS, EARLY_INTERVAL_S = 500, 2_500, 5, 0.3
-
-
-class Row:
-    def __init__(self, key):
-        self.key, self.name = key, str(key)
+CALL_INTERVAL_S = 0.02
+ROUNDS, ROUND_S = 2, 2.5
+HEADER = "", "Records", tables.RATIO, "Mean, ms", tables.LONGEST
 
 
-class Table:
-    def __init__(self):
-        self.rows = {}
-
-    def extend(self, rows):
-        self.rows.update(rows)
-
-    def put(self, key):
-        self.rows[key] = Row(key)
-
-    @rayrdma.read
-    def count(self):
-        return len(self.rows)
+def first_calls(actor, records):
+    methods = actor.update, actor.rename, actor.tag, actor.has_status
+    return [time_call(method, records // 2, "first") for method in methods]
 
 
-def measure(rows, is_pooled, **options):
-    """Fill an actor, then call two new methods. Return its size, and the calls of each phase and of a pooled actor."""
-    pool, is_done = uuid.uuid4().hex, threading.Event()
-    neighbour = rayrdma.Counter(pool, pool=pool)
-    table = rayrdma.replicated(pool=pool if is_pooled else None, **options)(Table).remote()
-    wait_for(lambda: settled(neighbour._actor) and settled(table), "all replicas")
-
-    def call_neighbour():
-        return [timed(neighbour.add) for _ in iter(lambda: is_done.wait(CALL_INTERVAL_S), True)]
-
-    def paced(interval_s, call, *args):
-        time.sleep(interval_s)
-        return timed(call, *args)
-
-    with ThreadPoolExecutor(1) as thread:
-        others = thread.submit(call_neighbour)
-        try:
-            batches = (range(start, start + ROWS_PER_CALL) for start in range(0, rows, ROWS_PER_CALL))
-            phases = {
-                "fill": [paced(0.02, table.extend, {key: Row(key) for key in keys}) for keys in batches],
-                "first read": [paced(1, table.count)],
-                "first write": [paced(1, table.put, 0)],
-                "later write": [
-                    paced(EARLY_INTERVAL_S if key < EARLY_CALLS else CALL_INTERVAL_S, table.put, key)
-                    for key in range(CALLS)
-                ],
-            }
-        finally:
-            is_done.set()
-    assert table.count() == rows
-    status = table.status()
-    assert bool(status.pool) == is_pooled
-    table.stop()
-    neighbour.stop()
-    return status.size, phases | {"neighbour": others.result()}
+def paced(calls):
+    for duration in calls:
+        yield duration
+        time.sleep(CALL_INTERVAL_S)
 
 
-CASES = {
-    f"{place}{'-atomic' * atomic}-{rows}": {"rows": rows, "is_pooled": place == "pooled", "atomic": atomic}
-    for place in ("stand-alone", "pooled")
-    for atomic in (False, True)
-    for rows in (25_000, 100_000)
-}
+def paced_rounds(actors, records):
+    """Return the seconds of each actor's calls, made in alternating rounds."""
+    calls = [paced(updates(actor, records)) for actor in actors]
+    times = [[] for _ in actors]
+    for _ in range(ROUNDS):
+        for own_times, own_calls in zip(times, calls, strict=True):
+            own_times += take_for(ROUND_S, own_calls)
+    return times
+
+
+def measure(records):
+    """Yield each row's label, with the seconds of the plain actor's calls and those of the replicated actor's."""
+    actors = ray.remote(Jobs).remote(), rayrdma.replicated(Jobs).remote()
+    ray.get([actor.count.remote() for actor in actors])
+    running_replicas(actors[1])
+    # The plain actor goes first in both rows, so that it does not pay for the other's background work.
+    fills, firsts = zip(*((fill(actor, records), first_calls(actor, records)) for actor in actors), strict=True)
+    yield "Filling, 1,000 per call", fills
+    yield "A method's first call", firsts
+    yield "50 updates a second", paced_rounds(actors, records)
+    with busy_tasks():
+        yield "50 updates a second, beside busy tasks", paced_rounds(actors, records)
+    with busy_programs():
+        yield "A first call, beside busy programs", [[time_call(actor.untag, records // 2)] for actor in actors]
+        yield "50 updates a second, beside busy programs", paced_rounds(actors, records)
+    actors[1].stop()
+
+
+def cells(plain_s, ours_s):
+    means_ms = [statistics.fmean(times) * 1e3 for times in (ours_s, plain_s)]
+    return means_ms[0] / means_ms[1], tables.pair(*means_ms), tables.pair(max(ours_s) * 1e3, max(plain_s) * 1e3)
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("records", type=int, help="a multiple of 1,000")
+    records = parser.parse_args().records
+    with stock_ray():
+        print(tables.table(HEADER, [(label, f"{records:,}", *cells(*times)) for label, times in measure(records)]))
+
 
 if __name__ == "__main__":
-    rows = []
-    with ray_session():
-        for case in sys.argv[1:] or CASES:
-            size, phases = measure(**CASES[case])
-            rows.append((f"`{case}`", size / 1e6, *map(slowest_ms, phases.values())))
-    print(tables.table(("Case", "State, MB", *(f"{tables.label(phase)}, ms" for phase in phases)), rows))
+    main()

@@ -7,11 +7,9 @@ import time
 import ray
 
 import rayrdma
-from benchmarks.sizes import MB, memory
+from benchmarks.harness import running_replicas, stock_ray
+from benchmarks.states import MB, log_directories, memory_bytes
 from benchmarks.tables import table
-from rayrdma.actors.ray_support.cluster import ray_session
-from tests.actors.leftovers import wait_for
-from tests.actors.object_kills import settled
 
 COUNT, BATCH = 600_000, 2_000
 CATCH_UP_S = 5
@@ -34,19 +32,19 @@ def rows(start, count):
 
 def growth_mb(actor, pids):
     """Fill an actor, and return what that adds to its processes and to /dev/shm."""
-    before = memory(pids)
+    before = memory_bytes(pids, log_directories())
     for start in range(0, COUNT, BATCH):
         ray.get(actor.update.remote(rows(start, BATCH)))
     time.sleep(CATCH_UP_S)
-    return (memory(pids) - before) / MB
+    return (memory_bytes(pids, log_directories()) - before) / MB
 
 
 if __name__ == "__main__":
-    with ray_session():
+    with stock_ray():
         plain = ray.remote(Table).remote()
         plain_mb = growth_mb(plain, [ray.get(plain.pid.remote())])
         actor = rayrdma.replicated(Table).remote()
-        replicated_mb = growth_mb(actor, [replica.pid for replica in wait_for(lambda: settled(actor), "all replicas")])
+        replicated_mb = growth_mb(actor, [replica.pid for replica in running_replicas(actor)])
         actor.stop()
     pickle_mb = len(pickle.dumps(rows(0, COUNT))) / MB
     print(table(("Pickle, MB", "Plain actor, MB", "Replicated actor, MB"), [(pickle_mb, plain_mb, replicated_mb)]))

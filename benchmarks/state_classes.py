@@ -1,4 +1,4 @@
-"""The actors of `benchmarks.states`. Workers import them, as they would an application's classes."""
+"""The actors of the benchmarks of realistic states. Workers import them, as they would an application's classes."""
 
 import dataclasses
 import os
@@ -6,7 +6,6 @@ import os
 import pydantic
 
 PAGE_RECORDS = 100
-BUFFER_ARRAYS = 4
 
 
 @dataclasses.dataclass
@@ -29,7 +28,7 @@ class Jobs:
 
     def __init__(self):
         self.jobs = {}
-        self.arrays = {}
+        self.steps = 0
 
     def add(self, names):
         for name in names:
@@ -37,6 +36,13 @@ class Jobs:
 
     def update(self, key, status):
         self.jobs[key].status = status
+
+    def advance(self, records):
+        """Update one record, if there are any, and return the number of such calls so far."""
+        self.steps += 1
+        if records:
+            self.jobs[self.steps % records].status = f"step {self.steps}"
+        return self.steps
 
     def page(self, first):
         return [self.jobs[key] for key in range(first, first + PAGE_RECORDS)]
@@ -47,11 +53,11 @@ class Jobs:
     def tag(self, key, tag):
         self.jobs[key].tags.append(tag)
 
+    def untag(self, key):
+        self.jobs[key].tags.pop()
+
     def has_status(self, key, status):
         return self.jobs[key].status == status
-
-    def store(self, number, array):
-        self.arrays[number % BUFFER_ARRAYS] = array
 
     def count(self):
         return len(self.jobs)

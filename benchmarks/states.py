@@ -1,9 +1,9 @@
 """Measures .remote() calls on realistic states, beside a plain actor: python -m benchmarks.states [ROW ...]
 
-The script times one caller's consecutive ``.remote()`` calls, each with its ``ray.get``, on a stock ``ray.init()``. A
-record is a dataclass with two strings and a short list. Each row fills a plain actor and calls it, and then does the
-same with a replicated one. There is no warm-up, so the means include a method's first call and every pause. ``--help``
-shows how to select rows and their durations.
+The script times one caller's consecutive ``.remote()`` calls, each with its ``ray.get``. A record is a dataclass with
+two strings and a short list. Each row fills a plain actor and calls it, and then does the same with a replicated one.
+There is no warm-up, so the means include a method's first call and every pause. ``--help`` shows how to select rows and
+their durations.
 
 The plain actor's run is shorter, which favours its longest call.
 
@@ -11,10 +11,11 @@ The plain actor's run is shorter, which favours its longest call.
   with few calls.
 * Memory is that of the replicas or the plain actor at the end, plus the log's files in ``/dev/shm``. It omits forks and
   Ray's object store.
-* Creation is one sample: the time until all four actors have responded. The first calls are those of four methods.
-  ``ray.put`` counts only towards CPU.
-* On the busy node, one other process per core computes without a pause. Ray runs the workers of both actors at a lower
-  priority than those. So few calls fit into that run that it measures mostly a method's first calls.
+* Creation is the time until an actor's first response, for three actors in turn. Its CPU and memory are per actor. Ray
+  starts a worker per core in advance, so this row first uses those up.
+* The buffer holds the last four arrays. Every write has new contents, and a read touches each page. Both systems copy
+  an argument once, into shared memory. Ray reuses the pages of its object store, whereas a blob is hashed and then
+  written to a new file. ``ray.put`` counts only towards CPU, so a plain actor's write by ``ObjectRef`` copies nothing.
 """
 
 import argparse
@@ -22,12 +23,11 @@ import itertools
 import os
 import re
 import statistics
-import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Callable
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -36,24 +36,34 @@ import ray
 
 import rayrdma
 from benchmarks import tables
+from benchmarks.harness import CORES, running_replicas, seconds_of, stock_ray, take_for, time_call
 from benchmarks.state_classes import PAGE_RECORDS, AsyncJobs, JobModels, Jobs
 from rayrdma.laboratory.bench.calls import DURABLE_DIRECTORY
-from tests.ray_home import use_ray_home
 
 MB = 10**6
-LONG_S, SHORT_S, PLAIN_S = 60.0, 15.0, 5.0
+LONG_S, SHORT_S, ARRAY_S, PLAIN_S = 20.0, 8.0, 4.0, 2.0
 SETTLE_S = 1.0
 FILL_RECORDS = 1_000
 KEY_STRIDE = 7_919
 """A prime, so that consecutive calls touch records that are far apart."""
-CREATED_ACTORS = 4
-HEADER = "", "Mean ÷ plain actor's", "Mean, ms", "Median, ms", "Longest, ms", "CPU per call, ms", "Memory, MB", "Run, s"
+CREATED_ACTORS = 3
+BUFFER_ARRAYS = 4
+HEADER = "", tables.RATIO, "Mean, ms", tables.LONGEST, "CPU per call, ms", "Memory, MB"
 
 
-def time_call(method, *args):
-    began = time.perf_counter()
-    ray.get(method.remote(*args))
-    return time.perf_counter() - began
+class Buffer(Jobs):
+    """The last few arrays. This is not in `state_classes`, whose plain actors should not pay for importing rayrdma."""
+
+    def __init__(self):
+        super().__init__()
+        self.arrays = {}
+
+    def store(self, number, array):
+        self.arrays[number % BUFFER_ARRAYS] = array
+
+    @rayrdma.read
+    def load(self, number):
+        return self.arrays[number % BUFFER_ARRAYS]
 
 
 def updates(actor, records):
@@ -66,15 +76,16 @@ def pages(actor, records):
         yield time_call(actor.page, number * KEY_STRIDE % (records - PAGE_RECORDS))
 
 
-def first_calls(actor, records):
-    for method in actor.update, actor.rename, actor.tag, actor.has_status:
-        yield time_call(method, records // 2, "first")
-
-
-def arrays_by_reference(actor, records):
-    array = np.arange(10 * MB // 8)
+def array_writes(actor, records, megabytes=10, wrap=lambda array: array):
+    array = np.arange(megabytes * MB // 8)
     for number in itertools.count():
-        yield time_call(actor.store, number, ray.put(array + number))
+        yield time_call(actor.store, number, wrap(array + number))
+
+
+def array_reads(actor, records):
+    ray.get(actor.store.remote(0, np.arange(10 * MB // 8)))
+    while True:
+        yield seconds_of(lambda: ray.get(actor.load.remote(0))[::512].sum())
 
 
 class Row(NamedTuple):
@@ -92,42 +103,38 @@ class Row(NamedTuple):
     cls: type = Jobs
     replicas: int = 3
     is_stored: bool = False
-    is_busy: bool = False
 
 
 ROWS = {
-    "create": Row("Create four actors", calls=None),
-    "1k": Row("Update one of 1,000 records", 1_000, seconds=LONG_S),
+    "create": Row("Create an actor", calls=None),
     "50k": Row("Update one of 50,000 records", 50_000, seconds=LONG_S),
     "500k": Row("Update one of 500,000 records", 500_000, seconds=LONG_S),
-    "getter": Row("Return 100 of 50,000 records, without `@rayrdma.read`", 50_000, pages, LONG_S),
-    "first-5k": Row("A method's first call, with 5,000 records", 5_000, first_calls),
-    "first-50k": Row("A method's first call, with 50,000 records", 50_000, first_calls),
-    "reference": Row("Write 10 MB by `ObjectRef`", calls=arrays_by_reference, seconds=PLAIN_S),
+    "getter": Row("Return 100 of 50,000 records, without `@rayrdma.read`", 50_000, pages),
     "stored-50k": Row("Update one of 50,000 records, on disk", 50_000, is_stored=True),
     "stored-500k": Row("Update one of 500,000 records, on disk", 500_000, is_stored=True),
     "pydantic": Row("Update one of 50,000 pydantic models", 50_000, cls=JobModels),
-    "pydantic-getter": Row("Return 100 of 50,000 pydantic models", 50_000, pages, cls=JobModels),
     "async": Row("Update one of 50,000 records, in an `async` method", 50_000, cls=AsyncJobs),
-    "busy": Row("Update one of 50,000 records, on a busy node", 50_000, is_busy=True),
-    "two": Row("Update one of 50,000 records, with `replicas=2`", 50_000, replicas=2),
+    "write-1mb": Row("Write 1 MB", 0, partial(array_writes, megabytes=1), ARRAY_S, Buffer),
+    "write-10mb": Row("Write 10 MB", 0, array_writes, ARRAY_S, Buffer),
+    "reference": Row("Write 10 MB by `ObjectRef`", 0, partial(array_writes, wrap=ray.put), ARRAY_S, Buffer),
+    "read-10mb": Row("Read 10 MB", 0, array_reads, PLAIN_S, Buffer),
 }
 EXTRA_ROWS = {
+    "two": Row("Update one of 50,000 records, with `replicas=2`", 50_000, replicas=2),
+    "pydantic-getter": Row("Return 100 of 50,000 pydantic models", 50_000, pages, cls=JobModels),
     "pydantic-500k": Row("Update one of 500,000 pydantic models", 500_000, cls=JobModels),
     "async-500k": Row("Update one of 500,000 records, in an `async` method", 500_000, cls=AsyncJobs),
     "5m": Row("Update one of 5,000,000 records", 5_000_000, seconds=LONG_S),
+    "write-100mb": Row("Write 100 MB", 0, partial(array_writes, megabytes=100), cls=Buffer),
 }
 """The rows that run only if they are named."""
-HEADLINE_ROWS = "create", "50k", "500k", "getter", "first-5k", "reference", "stored-50k", "busy"
 
 
 class Result(NamedTuple):
     mean_ms: float
-    median_ms: float
     longest_ms: float
     cpu_ms: float
     memory_mb: float
-    seconds: float
 
 
 def cpu_seconds():
@@ -158,18 +165,6 @@ def memory_bytes(pids, directories):
                 files[status.st_ino] = 512 * status.st_blocks
     private = (re.search(r"RssAnon:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[1] for pid in pids)
     return 1024 * sum(map(int, private)) + sum(files.values())
-
-
-@contextmanager
-def busy_cores(count):
-    """Keep a number of cores busy, and yield the pids that do so."""
-    with ExitStack() as stack:
-        pids = []
-        for _ in range(count):
-            process = stack.enter_context(subprocess.Popen([sys.executable, "-c", "while True: pass"]))
-            stack.callback(process.kill)
-            pids.append(process.pid)
-        yield pids
 
 
 class PlainActors(ExitStack):
@@ -203,64 +198,61 @@ class ReplicatedActors(PlainActors):
         return actor
 
     def pids(self):
-        return [replica.pid for actor in self.actors for replica in actor.status().replicas.values() if replica]
+        return [replica.pid for actor in self.actors for replica in running_replicas(actor)]
 
 
-def creation(side, row):
-    began = time.perf_counter()
-    actors = [side.create(row) for _ in range(CREATED_ACTORS)]
-    ray.get([actor.count.remote() for actor in actors])
-    yield time.perf_counter() - began
+def creations(side, row):
+    for _ in range(CREATED_ACTORS):
+        yield seconds_of(lambda: ray.get(side.create(row).count.remote()))
+        side.pids()  # waits for the other replicas, whose start would slow down the next creation
 
 
-def filled(actor, records):
-    for first in range(0, records, FILL_RECORDS):
-        ray.get(actor.add.remote([f"job {key}" for key in range(first, first + FILL_RECORDS)]))
-    assert ray.get(actor.count.remote()) == records
+def fill(actor, records):
+    """Add records to an actor, and return the seconds of each call."""
+    firsts = range(0, records, FILL_RECORDS)
+    return [time_call(actor.add, [f"job {key}" for key in range(first, first + FILL_RECORDS)]) for first in firsts]
+
+
+def filled_actor(side, row):
+    actor = side.create(row)
+    fill(actor, row.records)
+    assert ray.get(actor.count.remote()) == row.records
+    side.pids()  # waits for all replicas
     time.sleep(SETTLE_S)
     return actor
 
 
 def measure(side, row, seconds):
-    """Make a row's calls on one side, until they end or the time is up."""
+    """Make a row's calls on one side."""
     other_directories = log_directories()
-    with side, ExitStack() as stack:
-        calls = row.calls(filled(side.create(row), row.records), row.records) if row.calls else creation(side, row)
-        busy = stack.enter_context(busy_cores(len(os.sched_getaffinity(0)) if row.is_busy else 0))
+    with side:
+        calls = row.calls(filled_actor(side, row), row.records) if row.calls else None
         cpu_before = cpu_seconds()
-        began = time.monotonic()
-        times_ms = []
-        for duration in calls:
-            times_ms.append(duration * 1e3)
-            if time.monotonic() - began >= seconds:
-                break
-        elapsed_s = time.monotonic() - began
-        cpu_s = sum(used - cpu_before.get(pid, 0) for pid, used in cpu_seconds().items() if pid not in busy)
+        times_s = take_for(seconds, calls) if calls else list(creations(side, row))
+        cpu_s = sum(used - cpu_before.get(pid, 0) for pid, used in cpu_seconds().items())
         return Result(
-            seconds=elapsed_s,
-            cpu_ms=cpu_s * 1e3 / len(times_ms),
-            memory_mb=memory_bytes(side.pids(), log_directories() - other_directories) / MB,
-            mean_ms=statistics.fmean(times_ms),
-            median_ms=statistics.median(times_ms),
-            longest_ms=max(times_ms),
+            mean_ms=statistics.fmean(times_s) * 1e3,
+            longest_ms=max(times_s) * 1e3,
+            cpu_ms=cpu_s * 1e3 / len(times_s),
+            memory_mb=memory_bytes(side.pids(), log_directories() - other_directories) / MB / len(side.actors),
         )
+
+
+def use_up_idle_workers():
+    """Make the next actor start a process, as all but a job's first actors do."""
+    with PlainActors() as side:
+        for _ in range(CORES):
+            side.create(Row(""))
+        side.pids()
 
 
 def compare(row, seconds, plain_seconds):
     """Return a row's cells. Each has the replicated actor's figure, and then the plain actor's."""
+    if row.calls is None:
+        use_up_idle_workers()
     plain = measure(PlainActors(), row, plain_seconds)
     ours = measure(ReplicatedActors(), row, seconds)
-    pairs = (" / ".join(map(tables.amount, pair)) for pair in zip(ours, plain, strict=True))
-    return row.label, ours.mean_ms / plain.mean_ms, *pairs
-
-
-def headlines(table):
-    """Return the README's table, given the one that `main` has printed."""
-    labels = {ROWS[name].label for name in HEADLINE_ROWS}
-    rows = (line.strip("| ").split(" | ") for line in table.splitlines())
-    longest = HEADER.index("Longest, ms")
-    header = "By `.remote()`", "Mean time ÷ a plain Ray actor's", "Longest, ms: replicated / plain"
-    return tables.table(header, [(row[0], row[1], row[longest]) for row in rows if row[0] in labels])
+    return row.label, ours.mean_ms / plain.mean_ms, *map(tables.pair, ours, plain)
 
 
 def main():
@@ -272,9 +264,7 @@ def main():
     options = parser.parse_args()
     if unknown := [name for name in options.rows if name not in rows]:
         parser.error(f"there is no row {unknown[0]}; choose from {', '.join(rows)}")
-    use_ray_home()
-    # Unlike `ray_session`, this starts workers as slowly as a user's Ray does.
-    with ray.init(address="local", log_to_driver=False):
+    with stock_ray():
         print(tables.table(HEADER, ()), flush=True)
         for name in options.rows or ROWS:
             cells = compare(rows[name], options.seconds or rows[name].seconds, options.plain_seconds)

@@ -1,12 +1,15 @@
-"""Formats measurements as the Markdown tables that each benchmark prints, and that `page` collects."""
+"""Formats measurements as the Markdown tables that each benchmark prints, and reads them back for `page`."""
 
 from __future__ import annotations
 
 import re
 import statistics
 from collections.abc import Iterable, Sequence
+from itertools import zip_longest
 
 from rayrdma.laboratory.bench.figures import Figure
+
+RATIO, LONGEST = "Mean ÷ plain actor's", "Longest, ms"
 
 
 def amount(value: float) -> str:
@@ -14,6 +17,16 @@ def amount(value: float) -> str:
     rounded = float(f"{value:.3g}")
     decimals = 0 if abs(rounded) >= 10 else 1 if abs(rounded) >= 2 else 2
     return f"{rounded:,.{decimals}f}"
+
+
+def number(text: str) -> float:
+    """Return the value of an `amount`."""
+    return float(text.replace(",", ""))
+
+
+def pair(ours: float, plain: float) -> str:
+    """Return a cell with the replicated actor's figure, and then the plain actor's."""
+    return f"{amount(ours)} / {amount(plain)}"
 
 
 def quartiles(samples: Iterable[float], scale: float = 1.0) -> str:
@@ -42,3 +55,21 @@ def line(row: Sequence[str | float]) -> str:
 def table(header: Sequence[str], rows: Iterable[Sequence[str | float]]) -> str:
     """Return a table with a `line` for each row."""
     return "\n".join(map(line, (header, ["---"] * len(header), *rows)))
+
+
+def merge(output: str) -> str:
+    """Return the tables in some output, without the lines that Ray adds. Tables with the same header become one."""
+    lines = [text for text in output.splitlines() if text.startswith("|")]
+    bodies: dict[str, list[str]] = {}
+    for text, following in zip_longest(lines, lines[1:], fillvalue=""):
+        if following.startswith("| --- "):
+            body = bodies.setdefault(f"{text}\n{following}", [])
+        elif not text.startswith("| --- "):
+            body.append(text)
+    return "\n\n".join("\n".join((header, *body)) for header, body in bodies.items())
+
+
+def rows_of(text: str) -> list[dict[str, str]]:
+    """Return the rows of a `table`, each with its cells by their column's header."""
+    header, _, *rows = ([cell.strip() for cell in row.split("|")[1:-1]] for row in text.splitlines())
+    return [dict(zip(header, row, strict=True)) for row in rows]

@@ -13,7 +13,7 @@ import ray
 
 import rayrdma
 from benchmarks import tables
-from benchmarks.pairs import timed
+from benchmarks.harness import seconds_of
 from rayrdma.actors.ray_support.cluster import ray_session
 from rayrdma.laboratory.bench.calls import DURABLE_DIRECTORY
 from tests.actors.leftovers import wait_for
@@ -76,14 +76,14 @@ def during_upgrade(shop, release):
     def write():
         durations = []
         while not is_done.wait(CALL_INTERVAL_S):
-            durations.append(timed(shop.waiting)())
+            durations.append(seconds_of(shop.waiting))
         return durations
 
     is_done = threading.Event()
     with ThreadPoolExecutor(1) as threads:
         writes = threads.submit(write)
         try:
-            duration = timed(shop.upgrade, shop_class(release))()
+            duration = seconds_of(shop.upgrade, shop_class(release))
             time.sleep(AFTER_UPGRADE_S)
         finally:
             is_done.set()

@@ -4,8 +4,7 @@ import shutil
 
 import pytest
 
-from benchmarks import comparison, page, states, tables
-from rayrdma.laboratory.bench.figures import Bench, against, figure
+from benchmarks import page, summary, tables
 
 PAGES = "README.md", "docs/benchmarks.md"
 
@@ -14,56 +13,63 @@ def prose(path):
     return page.SECTION.sub("", path.read_text("utf-8"))
 
 
+def sections_of(path):
+    return {found[2]: found[3].strip() for found in page.SECTION.finditer(path.read_text("utf-8"))}
+
+
 def test_a_run_replaces_all_generated_sections_and_nothing_else(tmp_path):
     (tmp_path / "docs" / "_static").mkdir(parents=True)
     for name in PAGES:
         shutil.copy(page.ROOT / name, tmp_path / name)
-    groups = comparison.WRITE, comparison.READ, comparison.THROUGHPUT, comparison.WAIT, comparison.LOST
-    ways = ", directly", " on disk, directly", ", by .remote()"
-    names = [f"{group}: a replicated actor{way}" for group in groups for way in ways]
-    names += f"{comparison.ARRAYS}10 MB: a write", "an awaited step: a replicated actor on disk"
-    plain = figure("plain", [600], scale=1)
-    figures = [against(figure(name, [100, 200, 300, 400, 5678], "us", 1, 42_424), "", plain) for name in names]
-    for _ in range(2):
-        page.write_pages(tmp_path, "abc123", Bench(figures, {"ray": "2"}), {name: f"<{name}>" for name in page.SCRIPTS})
-    readme, written = ((tmp_path / name).read_text("utf-8") for name in PAGES)
-    assert written.count("| Replicated actor, directly | 300 (200-400) | 5,680 | 0.50 | 300 (200-400) | 42,400 |") == 1
-    assert [name for name in page.SCRIPTS if f"<{name}>" not in written] == []
-    assert "commit abc123" in written
-    assert "| A direct write | 0.50 |" in readme
+        page.replace_sections(tmp_path / name, dict.fromkeys(sections_of(page.ROOT / name), "stale"))
+    committed = sections_of(page.ROOT / "docs/benchmarks.md")
+    page.write_pages(tmp_path, "commit abc123", {name: committed[name] for name in page.COMMANDS})
+    assert sections_of(tmp_path / "docs/benchmarks.md") == committed | {"run": "commit abc123"}
+    assert sections_of(tmp_path / "README.md") == sections_of(page.ROOT / "README.md")
     assert [prose(tmp_path / name) for name in PAGES] == [prose(page.ROOT / name) for name in PAGES]
     assert "Replicated actor" in (tmp_path / "docs" / "_static" / "benchmarks.svg").read_text("utf-8")
 
 
-def test_one_script_replaces_only_its_own_sections(tmp_path):
-    (tmp_path / "docs").mkdir()
-    for name in PAGES:
-        shutil.copy(page.ROOT / name, tmp_path / name)
-    header = tables.table(states.HEADER, ())
-    row = tables.line((states.ROWS["50k"].label, 0.5, "1 / 2", "3 / 4", "5 / 6"))
-    page.write_script(tmp_path, "states", f"{header}\n(raylet) a warning\n{row}\n")
-    for name, expected in zip(PAGES, ("50,000 records | 0.50 | 5 / 6 |", f"{header}\n{row}"), strict=True):
-        old, new = (
-            (root / name).read_text("utf-8").split("<!-- generated: states -->") for root in (page.ROOT, tmp_path)
-        )
-        assert expected in new[1]
-        assert new[::2] == old[::2]
+def test_the_readme_shows_each_case_at_its_worst_size():
+    rows = [("First", "5,000", 90, "a"), ("First", "20,000", 1200, "b"), ("Later", "5,000", 0.5, "c")]
+    pauses = tables.table(("", "Records", tables.RATIO, tables.LONGEST), rows)
+    expected = [("First (20,000 records)", "1,200", "b"), ("Later (5,000 records)", "0.50", "c")]
+    assert summary.worst_sizes(pauses) == expected
 
 
-def test_consecutive_tables_stay_apart():
-    two = "\n\n".join([tables.table(("a", "b"), [(1, 2)])] * 2)
-    assert page.tables_in(f"a warning\n{two}\n") == two
+def test_only_tables_with_the_same_header_are_merged():
+    first, other, second = (tables.table((header,), [(cell,)]) for header, cell in ("a1", "b2", "a3"))
+    assert tables.merge(f"a warning\n{first}\n(raylet) another\n| 4 |\n{other}\n{second}") == (
+        f"{first}\n| 4 |\n| 3 |\n\n{other}"
+    )
 
 
 def test_the_page_has_no_table_that_a_run_does_not_write():
     assert "\n|" not in prose(page.ROOT / "docs" / "benchmarks.md")
 
 
-def test_a_failed_run_keeps_only_its_finished_parts(tmp_path):
-    with pytest.raises(SystemExit, match=r"benchmarks\.absent has failed"):
-        page.measure_once(tmp_path / "part", lambda: page.run_script("absent"))
-    assert page.measure_once(tmp_path / "part", lambda: "first") == "first"
-    assert page.measure_once(tmp_path / "part", lambda: "second") == "first"
+def test_a_second_run_repeats_only_what_has_failed(tmp_path, monkeypatch):
+    outputs = {"a 1": ["", tables.table(("",), [("one",)])], "a 2": [tables.table(("",), [("two",)])]}
+    monkeypatch.setattr(page, "COMMANDS", {"section": tuple(outputs)})
+    monkeypatch.setattr(page, "run_script", lambda command: outputs[command].pop(0))
+    with pytest.raises(SystemExit, match=r"^python -m benchmarks\.a 1 failed"):
+        page.measure_sections(tmp_path)
+    assert outputs["a 2"] == []
+    assert page.measure_sections(tmp_path) == {"section": tables.table(("",), [("one",), ("two",)])}
+
+
+@pytest.mark.live
+@pytest.mark.parametrize(
+    ("ending", "timeout_s", "is_kept"), [("", 60, True), ("exit(1)", 60, False), ("time.sleep(600)", 0.2, False)]
+)
+def test_the_rows_of_a_script_that_fails_or_hangs_are_not_kept(tmp_path, monkeypatch, ending, timeout_s, is_kept):
+    printed = tables.table(("a",), [(1,)])
+    (tmp_path / "benchmarks").mkdir()
+    (tmp_path / "benchmarks/__init__.py").touch()
+    (tmp_path / "benchmarks/script.py").write_text(f"import time\nprint({printed!r}, flush=True)\n{ending}")
+    monkeypatch.setattr(page, "ROOT", tmp_path)
+    monkeypatch.setattr(page, "COMMAND_TIMEOUT_S", timeout_s)
+    assert page.run_script("script") == (printed if is_kept else "")
 
 
 def test_quartiles_follow_the_median():
