@@ -28,6 +28,7 @@ from rayrdma.replication.serde.calls import NO_ARGUMENTS
 from rayrdma.testing import SimulatedCluster
 from rayrdma.transports.local_socket import LocalSocketClient
 from tests.actors.replicated.determinism import machines
+from tests.actors.replicated.replica import test_costly_checks
 from tests.mutation import rejecting_missing_names
 from tests.simulation.actors import SOURCES
 from tests.simulation.generated import FAILURES, LARGE_PADDING_BYTES, Method, Program, check, past_its_trials
@@ -298,6 +299,14 @@ def released_entry(_):
         assert machines.run(lambda: time.time(), machines.moment(key=b"")) == pytest.approx(time.time(), abs=1)
 
 
+def follower_trial(_):
+    with SimulatedCluster(storage=False) as cluster:
+        table = test_costly_checks.filled(cluster, {}, has_set=True)
+        table.take()
+        cluster.advance(3)
+        assert [*table.status().nondeterministic] == ["Table.take"]
+
+
 def program(*steps, is_loud=False, seeds=1, **options):
     def scenario(directory):
         for seed in range(seeds):
@@ -323,6 +332,7 @@ SCENARIOS = {
         suspended_call,
         withheld_call,
         released_entry,
+        follower_trial,
     )
 } | {
     "repair": program((PID, True), "settle", "kill"),

@@ -177,7 +177,7 @@ class Sample(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     Attributes:
         calls, bytes_per_call: as in `MethodInfo`.
-        size: the leader's `Sessions.size`.
+        size: the `Sessions.size` that the call's check has measured; 0 if it had none.
         needs_trial: whether the leader has left the call's trial to the followers.
     """
 

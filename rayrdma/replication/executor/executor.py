@@ -272,7 +272,7 @@ class Executor(Auditor):
             self._try(attempt, savepoint)
         outcome = self._record(attempt)
         if outcome is not None and (attempt.is_due or savepoint is not None):
-            outcome = self._with_sample(outcome, attempt)
+            outcome = self._with_sample(outcome, attempt, 0 if savepoint is None else self.size)
         return attempt.result, outcome
 
     def _begin(self, call: tuple[MethodInfo, Actors], command: Call) -> Attempt:
@@ -286,7 +286,7 @@ class Executor(Auditor):
         info.count_call()
         attempt = Attempt(info, actors, command, by_state)
         if attempt.is_due and info.method != TRANSACTION:  # a transaction is checked when it commits
-            attempt.is_sampled = self._measure_is_cheap(actors[0])
+            attempt.is_sampled = by_state or self._measure_is_cheap(actors[0])  # such a call is pickled anyway
             if self._makes_costly_trial(attempt):
                 if attempt.is_sampled:  # the call may make the state costly, and empty the set
                     attempt.must_try = has_own_set(self.instance_of(actors[0]))
@@ -362,12 +362,12 @@ class Executor(Auditor):
             if not savepoint.reproduces(attempt.digest):
                 attempt.effect = TRIAL_DIFFERS
 
-    def _with_sample(self, outcome: Outcome, attempt: Attempt) -> Outcome:
+    def _with_sample(self, outcome: Outcome, attempt: Attempt, size: int) -> Outcome:
         """Return an outcome with what the next leader should know about the method."""
         info = attempt.info
         is_untried = attempt.is_due and attempt.digest is None and attempt.may_be_tried and attempt.is_repeatable
         needs_trial = is_untried and not (outcome.new_state or outcome.actors or info.method == TRANSACTION)
-        return replace(outcome, sample=Sample(info.calls, info.bytes_per_call, self.size, needs_trial))
+        return replace(outcome, sample=Sample(info.calls, info.bytes_per_call, size, needs_trial))
 
     def _record(self, attempt: Attempt) -> Outcome | None:
         """Return the outcome of a call that has passed its checks, with the state if it cannot be replayed."""

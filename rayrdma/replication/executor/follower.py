@@ -244,7 +244,7 @@ class Follower(Sessions, ABC):
             return partial(self.copy_for_trial(info, actors[0], command), expected)
 
         result = trials.replay(info, copy_state, run) if trials is not None and is_tried else run()
-        if sample is not None:
+        if sample is not None and sample.size:
             self.size = sample.size
         return result
 

@@ -82,7 +82,7 @@ def test_the_leader_neither_copies_nor_digests_a_costly_state_for_a_call(monkeyp
                 actor.get()
             cluster.kill_leader(actor)
         assert (savepoints, dry_runs) == ([], [])
-        assert [outcome.state for _, outcome, _ in outcomes] == [0] * 4
+        assert [outcome.state for _, outcome, *_ in outcomes] == [0] * 4
 
 
 @each_kind
@@ -106,7 +106,7 @@ def test_a_new_leader_knows_how_much_a_method_adds(monkeypatch):
         cluster.kill_leader(actor)
         calls = spy(monkeypatch, Executor, "_with_sample")
         actor.fill(0)
-        assert [attempt.info.bytes_per_call > 2_000_000 for *_, attempt in calls] == [True]
+        assert [attempt.info.bytes_per_call > 2_000_000 for *_, attempt, _ in calls] == [True]
 
 
 @pytest.mark.parametrize(

@@ -62,5 +62,8 @@ def test_a_method_whose_result_only_varies_is_not_replicated_by_state(world, poo
 @pytest.mark.parametrize(("rows", "seconds"), [(ROWS, 0), (10, 0.5)], ids=["many objects, verified", "slow call"])
 def test_the_first_call_is_tried_before_it_is_acknowledged(world, pool, rows, seconds):
     jobs = rayrdma.replicated(pool=pool, verify=rows == ROWS)(Jobs).remote(rows)
+    if rows == ROWS:
+        jobs.add()  # until a follower has reported, calls are replicated by state, and need no trial
+        time.sleep(1)
     jobs.start_any(seconds)
     assert [*jobs.status().nondeterministic] == ["Jobs.start_any"]

@@ -146,7 +146,7 @@ class GrowsAGenerator:
 
 def test_a_large_primitive_refuses_a_value_that_it_could_not_copy(world):
     entries = rayrdma.Dict(pool="pool")
-    entries["large"] = bytes(1 << 19)
+    entries["large"] = bytes(200_000)
     with pytest.raises(rayrdma.UsageError, match="numbers cannot be copied"):
         entries["bad"] = GrowsAGenerator()
     assert "bad" not in entries
