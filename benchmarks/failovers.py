@@ -1,6 +1,6 @@
 """Measures the first write after a kill -9 of the leader: python -m benchmarks.failovers ROW ...
 
-Each kill follows 2,048 writes, which fill the log. The next ``.remote()`` call is timed from the kill. Before the next
+Each kill follows 2,500 writes, which fill the log. The next ``.remote()`` call is timed from the kill. Before the next
 kill, the script waits until the restarted replica has caught up. The row ``empty`` is the baseline of the rows that
 follow it, and ``busy-empty`` likewise.
 
@@ -30,11 +30,12 @@ from benchmarks.harness import busy_tasks, running_replicas, stock_ray
 from benchmarks.state_classes import Jobs
 from benchmarks.states import fill
 from rayrdma.actors.bench.call_benchmark import Contender, PlainCounter
-from rayrdma.actors.replicated.spec.limits import POOL_SHAPE
 from rayrdma.laboratory.bench.calls import DURABLE_DIRECTORY, measure_kill
 from tests.actors.leftovers import wait_for
 
 KILLS = 3
+WRITES = 2_500
+"""More than the ring of a pool holds. A power of two would put each kill right after one of the rare sampled calls."""
 HEADER = "", "Mean ÷ empty actor's", "Mean, ms", tables.LONGEST, "Acknowledged calls lost"
 
 
@@ -69,7 +70,7 @@ def wait_until_caught_up(actor):
 def kill_leader(actor, records):
     """Fill the log and kill its leader. Return the seconds until the next write's result, and the writes lost."""
     leader = actor.status().leader.pid
-    for _ in range(POOL_SHAPE.ring):
+    for _ in range(WRITES):
         acknowledged = ray.get(actor.advance.remote(records))
     began = time.perf_counter()
     os.kill(leader, signal.SIGKILL)

@@ -39,7 +39,8 @@ child copies the pages that it touches.
 PROGRESS_CPU_S, CPU_LIMIT_FACTOR = 0.05, 5
 """The CPU time that restarts a child's timeout, and the multiple of that timeout after which the child is spinning."""
 OUTPUT_DESCRIPTORS = 1, 2
-LOWEST_PRIORITY = 19
+NICE_INCREMENT = 4
+"""A child gets less CPU than the replica that serves calls, but is not starved, because that may need its result."""
 MAX_READ_BYTES = 1 << 30
 WAIT_POLL_S = 0.001
 REAP_INTERVAL_S = 1.0
@@ -120,8 +121,7 @@ def _fork(function: Callable[[], bytes], timeout_s: float, is_paused: bool) -> F
 
 def _run_child(function: Callable[[], bytes], file: int, parent: int, timeout_s: float, is_paused: bool) -> NoReturn:
     try:
-        if is_paused:
-            os.nice(LOWEST_PRIORITY)  # nobody waits for its result; the kernel caps the sum
+        os.nice(NICE_INCREMENT)
         _isolate(file, parent, timeout_s)
         if is_paused:
             _wait_for_first_poll(timeout_s)
@@ -215,8 +215,6 @@ def _reap_later(running: list[int]) -> None:
 
 def _discard(running: list[int], file: int) -> None:
     for pid in running if _is_running(running) else ():
-        with suppress(ProcessLookupError, ChildProcessError):
-            os.kill(pid, signal.SIGKILL)
-            os.waitpid(pid, 0)
-    running.clear()
+        with suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGKILL)  # a large child takes long to exit, so the job of `_reap_later` waits for that
     os.close(file)

@@ -149,14 +149,6 @@ class Auditor(Follower):
         """Return whether an actor has a user's class, or None if it does not exist."""
 
     @abstractmethod
-    def is_cheap(self, actor: str) -> bool:
-        """Return whether callers may wait while an actor's state is checked, tried or digested."""
-
-    @abstractmethod
-    def was_large(self, actor: str) -> bool:
-        """Return whether an actor had `COSTLY_CHECK_BYTES` when it was last measured, as an audit does."""
-
-    @abstractmethod
     def check_copyable(self, actor: str) -> None:
         """Pickle an actor whose digest has failed. If that fails too, its writes are refused until a repair (G4)."""
 
@@ -207,7 +199,7 @@ class Auditor(Follower):
         if info.is_user_code and (is_due or info.names in self._may_vary):
             self.exempt_from_rollbacks(actors)
         is_first = info.calls == 1 and info.is_user_code and not is_transaction
-        if is_first and not self.was_large(actors[0]):  # a method's first call should not wait for earlier debts
+        if is_first and not self._was_large(actors[0]):  # a method's first call should not wait for earlier debts
             self._large_budget.refill()
         if info.is_user_code or self.audits_primitives or is_transaction:
             needs_audit = is_transaction or is_first  # at any size
@@ -236,6 +228,13 @@ class Auditor(Follower):
         is_cheap = self.is_cheap(actor)
         (self._costly.discard if is_cheap else self._costly.add)(actor)
         return is_cheap
+
+    def _was_large(self, actor: str) -> bool:
+        return self.measured_size(actor) >= COSTLY_CHECK_BYTES
+
+    def _begin_background_digest(self, actor: str) -> bool:
+        self._costly.add(actor)  # a follower learns that here, for its own term
+        return super()._begin_background_digest(actor)
 
     def _await_follower(self, actors: Actors) -> None:
         """Hold back the results of the current slot until a follower has reproduced it."""
@@ -302,6 +301,8 @@ class Auditor(Follower):
             return super().audit(request, slot)
         actor = request.actor_id
         outcome = None
+        if request.wants == STATE:  # a new leader must not spread a state that differs from its predecessor's
+            self._compare_deferred_digest(waits=True)
         if actor not in self.verifier.differences and self.is_user_actor(actor) is not None:
             if request.wants == DIGEST:
                 outcome = self._audit_digest(actor, is_routine=True) if actor in self._unaudited else None
@@ -318,7 +319,7 @@ class Auditor(Follower):
 
     def _deferred_outcome(self, actor: str) -> Outcome | None:
         deferred = self._deferred_digest
-        if deferred is None or not deferred.is_ready:
+        if deferred is None or deferred.expected is not None or not deferred.is_ready:
             return None
         digest = self._take_deferred_digest()
         if not digest:  # the fork has failed, so the audit is due again
@@ -370,10 +371,11 @@ class Auditor(Follower):
             if now >= self._follower_deadline_ns:
                 self._has_verifier = False
                 audits += [Audit(actor, STATE) for actor in waiting]
+        self._compare_deferred_digest()  # with that of the previous leader
         if (deferred := self._deferred_digest) is not None:
             if deferred.actor in self.verifier.differences:  # this replica's digest is not to be trusted
                 self._deferred_digest = None
-            elif deferred.is_ready:
+            elif deferred.expected is None and deferred.is_ready:
                 audits.append(Audit(deferred.actor, DIGEST_RESULT))
         if now < self._budget.available_ns:
             return audits if deferred or self._unaudited or is_waiting else None
@@ -385,7 +387,7 @@ class Auditor(Follower):
                 del self._unaudited[actor]
             elif self._must_postpone_digest(actor, now):
                 has_postponed = True
-            elif count >= COMMANDS_PER_LARGE_AUDIT or (is_user_actor and not self.was_large(actor)):
+            elif count >= COMMANDS_PER_LARGE_AUDIT or (is_user_actor and not self._was_large(actor)):
                 audits.append(Audit(actor))
         return audits if audits or deferred or has_postponed or is_waiting else None
 

@@ -1,11 +1,13 @@
 """The digest of a large state, which is computed in the background so that calls continue (rule E4 in `executor`).
 
 An audit whose outcome has ``digest_follows`` makes every replica start a digest of its state. A later audit carries the
-leader's result. A replica that applies it waits for its own, so that it cannot lead with a comparison pending.
+leader's result. A follower compares its own with that once it is ready, and keeps applying the log meanwhile. If it
+waited, the ring would fill up, and a failover would have to wait too.
 """
 
 from __future__ import annotations
 
+from rayrdma.replication.consensus.entries import Outcome
 from rayrdma.replication.consensus.interface import BackgroundCall
 from rayrdma.replication.serde.values import dump_state
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
@@ -32,6 +34,7 @@ class DeferredDigest:
         difference: what this replica had not reproduced of the actor when the digest began.
         size_mark: the sessions' `size_mark` at that time.
     Attributes:
+        expected: the outcome with the leader's result, and its slot, once this replica has applied that.
         work_ns: the assumed duration of the background call, once `result` has returned.
         size: the size that the background call has measured, once `result` has returned; 0 if there is none.
     """
@@ -47,6 +50,7 @@ class DeferredDigest:
         self.actor = actor
         self.difference = difference
         self.size_mark = size_mark
+        self.expected: tuple[Outcome, int] | None = None
         self.work_ns = self.size = 0
 
     @property

@@ -25,7 +25,7 @@ from rayrdma.replication.consensus.entries import (
 )
 from rayrdma.replication.consensus.expired_sessions import ExpiredSessions
 from rayrdma.replication.consensus.formats import FORMAT_WITH_CALLS, FORMAT_WITH_OUTCOMES
-from rayrdma.replication.consensus.interface import BackgroundCall, Call, Moment
+from rayrdma.replication.consensus.interface import TRANSACTION, BackgroundCall, Call, Moment
 from rayrdma.replication.consensus.sessions import Sessions
 from rayrdma.replication.executor.commands import COSTLY_CHECK_BYTES, Actors, MethodInfo
 from rayrdma.replication.executor.deferred_digest import DeferredDigest
@@ -98,6 +98,7 @@ class Follower(Sessions, ABC):
         self.unchecked_errors: dict[str, str] = {}
         self._execution: Execution = machine.execution
         self._execution.log_time_ns = lambda: max(self.current_time_ns(), self.time, self.clock_ns)
+        self._replayed_methods: set[MethodNames] = set()  # unlike their counts, these outlast a snapshot
         self._slot = 0
         self._expected: Iterator[Outcome | None] | None = None
         self._awaited_slot = 0  # the last slot whose result the leader holds back until a follower has verified it
@@ -139,6 +140,14 @@ class Follower(Sessions, ABC):
 
         The result may come from an estimate, or from an earlier measurement.
         """
+
+    @abstractmethod
+    def is_cheap(self, actor: str) -> bool:
+        """Return whether callers may wait while an actor's state is checked, tried or digested."""
+
+    @abstractmethod
+    def measured_size(self, actor: str) -> int:
+        """Return an actor's size in bytes when it was last measured, as a check, a snapshot or an audit does."""
 
     @abstractmethod
     def copy_for_trial(self, info: MethodInfo, actor: str, command: Call) -> Callable[[StateDigester], bool]:
@@ -204,7 +213,7 @@ class Follower(Sessions, ABC):
                 self.size += weight_of(stored.inputs)
         self._execution.cursor = None
         self._execution.other_results = []
-        if stored is not None and call is not None and (stored.sample is not None or call[0].is_on_trial):
+        if stored is not None and call is not None and (stored.sample or call[0].is_on_trial or call[0].calls == 1):
             result = self._replay_sample(call, stored.sample, (method, arguments, moment))
         else:
             result = self.machine.call(method, arguments, moment)
@@ -245,15 +254,17 @@ class Follower(Sessions, ABC):
 
         result = trials.replay(info, copy_state, run) if trials is not None and is_tried else run()
         if sample is not None and sample.size:
-            self.size = sample.size
+            self.adopt_size(self.size_mark(), sample.size)
         return result
 
     def _needs_trial(self, info: MethodInfo, actors: Actors, sample: Sample | None, command: Call) -> bool:
-        if actors[0] in self.verifier.differences or self.is_deferred(actors[0]):  # this state proves nothing
+        if not info.is_user_code or info.is_read or info.method == TRANSACTION or self.is_deferred(actors[0]):
             return False
-        return info.has_lost_trial or (
-            sample is not None and sample.needs_trial and self._takes_trial(info, actors, command)
-        )
+        is_new = info.names not in self._replayed_methods
+        self._replayed_methods.add(info.names)
+        # This replica may have started from a snapshot, after a call that was left to followers while there were none.
+        is_due = (is_new and not self.is_cheap(actors[0])) if sample is None else sample.needs_trial
+        return info.has_lost_trial or (is_due and self._takes_trial(info, actors, command))
 
     def _takes_trial(self, info: MethodInfo, actors: Actors, command: Call) -> bool:
         """Return whether a call that is due deserves a trial, although its state is not cheap. If so, count it.
@@ -262,12 +273,13 @@ class Follower(Sessions, ABC):
         """
         instance = self.instance_of(actors[0])
         growth_bytes = info.bytes_per_call + len(command[1])
+        size = self.measured_size(actors[0])
         with self.inspecting(actors[0]):
-            if growth_bytes < COSTLY_CHECK_BYTES and self.is_below(actors, COSTLY_CHECK_BYTES):
+            if max(size, growth_bytes) < COSTLY_CHECK_BYTES and self.is_below(actors, COSTLY_CHECK_BYTES):
                 if info.calls > 1 and not info.needs_set_for_trial:
                     info.needs_set_for_trial = is_slow_to_pickle(instance)
                 return info.calls == 1 or not info.needs_set_for_trial or has_own_set(instance)
-            if info.large_trials and not self.is_below(actors, REPEATED_TRIAL_BYTES // info.large_trials):
+            if info.large_trials * max(size, COSTLY_CHECK_BYTES) >= REPEATED_TRIAL_BYTES:
                 return False
             has_set = has_own_set(instance)
         info.large_trials += has_set
@@ -345,8 +357,12 @@ class Follower(Sessions, ABC):
             digest = partial(self.state_digest, (actor,), True)
             if request.wants == DIGEST_RESULT:
                 if (deferred := self._deferred_digest) is not None and deferred.actor == actor:
-                    self._check_deferred_digest(deferred, stored, slot)
+                    deferred.expected = stored, slot
+                    # With a difference that only this digest can clear, this replica could not lead anyway.
+                    self._compare_deferred_digest(waits=deferred.difference is not None)
             elif stored.digest_follows:
+                if not self._is_digesting(actor):  # otherwise the new digest covers the same calls
+                    self._compare_deferred_digest(waits=True)
                 if self.is_deferred(actor):
                     self._deferred_digest = None
                 elif not self._begin_background_digest(actor):
@@ -357,7 +373,12 @@ class Follower(Sessions, ABC):
                 self.verifier.check_digest(actor, stored, digest, slot)
         return b""
 
-    def _check_deferred_digest(self, deferred: DeferredDigest, stored: Outcome, slot: int) -> None:
+    def _compare_deferred_digest(self, waits: bool = False) -> None:
+        """Compare this replica's deferred digest with the one in the log, if both are there."""
+        deferred = self._deferred_digest
+        if deferred is None or deferred.expected is None or not (waits or deferred.is_ready):
+            return
+        stored, slot = deferred.expected
         if (own := self._take_deferred_digest()) and own != stored.state:
             self.verifier.check_digest(deferred.actor, stored, lambda: own, slot)
         elif own and deferred.difference is not None:
@@ -434,6 +455,7 @@ class Follower(Sessions, ABC):
 
     def report(self, previous: Report) -> Report | None:
         """Return what the leader must learn from this replica, given its last report that had no differences."""
+        self._compare_deferred_digest()
         verifier = self.verifier
         slot = previous.slot if self._unchecked else self._awaited_slot
         failed = self._failed_trials()

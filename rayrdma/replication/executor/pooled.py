@@ -31,7 +31,6 @@ from rayrdma.replication.consensus.sessions import replaced
 from rayrdma.replication.executor.auditor import Host
 from rayrdma.replication.executor.check_policy import CHEAP_CHECK_BYTES, is_cheap
 from rayrdma.replication.executor.commands import (
-    COSTLY_CHECK_BYTES,
     Actors,
     MethodInfo,
     Replaced,
@@ -251,8 +250,8 @@ class PoolExecutor(Executor):
             return nullcontext()
         return self._pool.pickling(member, LOAD_MEMBER_TIMEOUT_S)
 
-    def was_large(self, actor: str) -> bool:
-        return not self.is_below((actor,), COSTLY_CHECK_BYTES)
+    def measured_size(self, actor: str) -> int:
+        return sum(record.size for record in self._records((actor,)))
 
     def is_cheap(self, actor: str) -> bool:
         member = self._pool.loaded.get(actor)

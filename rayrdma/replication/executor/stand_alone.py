@@ -39,7 +39,6 @@ from rayrdma.replication.coroutines.image import Image
 from rayrdma.replication.executor import check_policy
 from rayrdma.replication.executor.auditor import Host
 from rayrdma.replication.executor.commands import (
-    COSTLY_CHECK_BYTES,
     Actors,
     MethodInfo,
     Replaced,
@@ -173,8 +172,8 @@ class StandAloneExecutor(Executor):
     def _measure_cheapness(self) -> bool:
         return check_policy.is_cheap(self.machine)
 
-    def was_large(self, actor: str) -> bool:
-        return self._measured_size >= COSTLY_CHECK_BYTES
+    def measured_size(self, actor: str) -> int:
+        return self._measured_size
 
     def check_copyable(self, actor: str) -> None:
         with suppress(UsageError):

@@ -82,8 +82,7 @@ def test_dropping_a_call_ends_its_child():
     call = fork_call(signal.pause, 30)
     (pid,) = call._running
     del call
-    with pytest.raises(ChildProcessError):
-        os.waitpid(pid, os.WNOHANG)
+    wait_for(lambda: not Path(f"/proc/{pid}").exists(), "the child to be reaped")
 
 
 def test_a_child_ends_with_its_parent():

@@ -1,12 +1,15 @@
 """Callers do not wait for the check of a costly state, and what such a check would have found is still found."""
 
 import dataclasses
+from contextlib import nullcontext
 
 import pytest
 
 import rayrdma
 from rayrdma.model.errors import UsageError
+from rayrdma.replication.executor.deferred_digest import DeferredDigest
 from rayrdma.replication.executor.executor import Executor
+from rayrdma.replication.executor.follower_trials import FollowerTrials
 from rayrdma.replication.executor.savepoint import Savepoint
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.testing import SimulatedCluster
@@ -43,6 +46,9 @@ class Table:
 
     def stamp(self):
         self.kept.append(SOURCES["undeclared"]())
+
+    def vary(self):
+        return SOURCES["undeclared"]()
 
     def spoil(self):
         self.kept = [(number for number in range(3))]
@@ -146,6 +152,54 @@ def test_the_state_of_every_pooled_actor_that_has_run_the_method_meanwhile_is_lo
         reports = spy(monkeypatch, Executor, "receive_report")
         cluster.advance(3)
         assert reports == []
+
+
+@each_kind
+def test_a_call_is_tried_while_a_varying_result_awaits_its_digest(options):
+    with SimulatedCluster(storage=False) as cluster:
+        actor = filled(cluster, options, has_set=True)
+        actor.vary()
+        actor.take()
+        cluster.advance(3)
+        assert [*actor.status().nondeterministic] == ["Table.take"]
+
+
+def test_a_follower_that_has_missed_the_due_calls_tries_the_next_one():
+    with SimulatedCluster(storage=False) as cluster:
+        actor = filled(cluster, {"replicas": 2}, has_set=True)
+        for _ in range(4):
+            actor.take(False)
+        for _ in range(600):  # so that the new follower starts from a snapshot
+            actor.count()
+        cluster.kill_leader(actor)
+        actor.count()
+        cluster.advance(10)
+        trials = []
+        cluster._world.linker.patch(FollowerTrials, "_conclude", lambda _, info, result: trials.append(info.method))
+        actor.take()
+        cluster.advance(1)
+        assert trials == ["take"]
+
+
+@pytest.mark.parametrize("diverges", [False, True])
+def test_a_failover_does_not_wait_for_a_digest_but_compares_it_later(monkeypatch, diverges):
+    with SimulatedCluster(storage=False) as cluster:
+        actor = filled(cluster, {})
+        leader = actor.status().leader.pid
+        is_ready = DeferredDigest.is_ready
+        with monkeypatch.context() as patch:
+            is_leaders = property(lambda self: SOURCES["undeclared"]() == leader and is_ready.fget(self))
+            patch.setattr(DeferredDigest, "is_ready", is_leaders)
+            (actor.stamp if diverges else actor.count)()
+            results = spy(patch, DeferredDigest, "result")
+            cluster.advance(2)
+            cluster.kill_leader(actor)
+            actor.get()
+            assert len(results) == 1  # the old leader's
+        cluster.advance(10)
+        with pytest.raises(rayrdma.StateDiverged) if diverges else nullcontext():
+            actor.get()
+        rayrdma.accept_state(actor)
 
 
 @each_kind
