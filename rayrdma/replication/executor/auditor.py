@@ -36,6 +36,7 @@ from rayrdma.replication.executor.commands import (
 )
 from rayrdma.replication.executor.follower import Follower, read_report
 from rayrdma.replication.executor.follower_trials import FailedTrial, FollowerTrials
+from rayrdma.replication.executor.trial_schedule import TryingFollower
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.serde.values import dump
 from rayrdma.replication.state_machine.execution import StrayThreads
@@ -108,7 +109,7 @@ class Host(NamedTuple):
     is_unlimited: bool = False
 
 
-class Auditor(Follower):
+class Auditor(TryingFollower):
     """Sessions that, while they lead, log digests and states for the followers."""
 
     audits_primitives = True

@@ -22,7 +22,7 @@ What users can rely on as a result:
 
 A method's calls 1, 2, 4 and so on are *due*. If the state is cheap, the leader *samples* them: it checks them against a
 savepoint, tries them on a copy, and digests their state. Otherwise it leaves the trial to the followers (see
-`follower_trials`), and the digest to an audit (see `auditor`).
+`trial_schedule`), and the digest to an audit (see `auditor`).
 """
 
 from __future__ import annotations

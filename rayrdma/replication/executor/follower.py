@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, nullcontext
-from functools import cache, partial
+from contextlib import nullcontext
+from functools import partial
 from typing import Any
 from zlib import crc32
 
@@ -25,23 +25,19 @@ from rayrdma.replication.consensus.entries import (
 )
 from rayrdma.replication.consensus.expired_sessions import ExpiredSessions
 from rayrdma.replication.consensus.formats import FORMAT_WITH_CALLS, FORMAT_WITH_OUTCOMES
-from rayrdma.replication.consensus.interface import TRANSACTION, BackgroundCall, Call, Moment
+from rayrdma.replication.consensus.interface import BackgroundCall, Call, Moment
 from rayrdma.replication.consensus.sessions import Sessions
-from rayrdma.replication.executor.commands import COSTLY_CHECK_BYTES, Actors, MethodInfo
+from rayrdma.replication.executor.commands import Actors, MethodInfo
 from rayrdma.replication.executor.deferred_digest import DeferredDigest
-from rayrdma.replication.executor.follower_trials import FailedTrial, FollowerTrials, Verdict
+from rayrdma.replication.executor.follower_trials import FailedTrial, FollowerTrials
 from rayrdma.replication.serde.array_digests import old_array_digests
 from rayrdma.replication.serde.calls import pack_exception
-from rayrdma.replication.serde.sets import has_own_set
-from rayrdma.replication.state_machine.background_copy import is_slow_to_pickle
 from rayrdma.replication.state_machine.execution import Execution
-from rayrdma.replication.state_machine.outcomes import StateDigester, first_error, state_digest
+from rayrdma.replication.state_machine.outcomes import first_error, state_digest
 from rayrdma.replication.state_machine.step_inputs import weight_of
 from rayrdma.replication.state_machine.verifier import Difference, MethodNames, Replayed, Verifier
 
 MAX_FINDINGS = 256
-REPEATED_TRIAL_BYTES = 8 << 20
-"""How much large state a method's trials cover after its first, which may not have used the set."""
 LOST_RESULT = pack_exception(
     EnvironmentProblem(
         "the call was executed, but its result was lost with the leader, and its method is not repeatable"
@@ -98,7 +94,6 @@ class Follower(Sessions, ABC):
         self.unchecked_errors: dict[str, str] = {}
         self._execution: Execution = machine.execution
         self._execution.log_time_ns = lambda: max(self.current_time_ns(), self.time, self.clock_ns)
-        self._replayed_methods: set[MethodNames] = set()  # unlike their counts, these outlast a snapshot
         self._slot = 0
         self._expected: Iterator[Outcome | None] | None = None
         self._awaited_slot = 0  # the last slot whose result the leader holds back until a follower has verified it
@@ -131,31 +126,8 @@ class Follower(Sessions, ABC):
         """Return whether any of these actors has ``verify=True``."""
 
     @abstractmethod
-    def instance_of(self, actor: str) -> Any:
-        """Return an actor's instance, or None if it is not loaded."""
-
-    @abstractmethod
-    def is_below(self, actors: Actors, max_bytes: int) -> bool:
-        """Return whether the states of some actors together are smaller than ``max_bytes``.
-
-        The result may come from an estimate, or from an earlier measurement.
-        """
-
-    @abstractmethod
-    def is_cheap(self, actor: str) -> bool:
-        """Return whether callers may wait while an actor's state is checked, tried or digested."""
-
-    @abstractmethod
-    def measured_size(self, actor: str) -> int:
-        """Return an actor's size in bytes when it was last measured, as a check, a snapshot or an audit does."""
-
-    @abstractmethod
-    def copy_for_trial(self, info: MethodInfo, actor: str, command: Call) -> Callable[[StateDigester], bool]:
-        """Pickle an actor before a command. Return the function that tries it afterwards, as `Savepoint` does."""
-
-    def inspecting(self, actor: str) -> AbstractContextManager[None]:
-        """Return a context in which a hang or a crash is blamed on an actor, although none of its methods runs."""
-        return nullcontext()
+    def _replay_sample(self, call: tuple[MethodInfo, Actors], sample: Sample | None, command: Call) -> bytes:
+        """Replay a command that may need a trial, or whose method is on trial. Return its result."""
 
     def adopt_size(self, mark: tuple[int, int], size: int) -> None:
         """Adopt the size of the state at a `size_mark`, which another process has measured."""
@@ -238,52 +210,6 @@ class Follower(Sessions, ABC):
         if self._expected is None and (error := first_error(info.method, result)):
             self.unchecked_errors.setdefault(self.call_label(info, addressed), error)
         return result
-
-    def _replay_sample(self, call: tuple[MethodInfo, Actors], sample: Sample | None, command: Call) -> bytes:
-        """Replay a command that may need a trial, or whose method is on trial. Return its result."""
-        info, actors = call
-        trials = self.trials
-        run = partial(self.machine.call, *command)
-        is_tried = trials is not None and self._needs_trial(info, actors, sample, command)
-        if trials is not None and (is_tried or info.is_on_trial):
-            trials.record_call(info, actors[0], self._slot)
-
-        def copy_state() -> Verdict:
-            expected = cache(partial(state_digest, partial(self.state_digest, actors, False)))
-            return partial(self.copy_for_trial(info, actors[0], command), expected)
-
-        result = trials.replay(info, copy_state, run) if trials is not None and is_tried else run()
-        if sample is not None and sample.size:
-            self.adopt_size(self.size_mark(), sample.size)
-        return result
-
-    def _needs_trial(self, info: MethodInfo, actors: Actors, sample: Sample | None, command: Call) -> bool:
-        if not info.is_user_code or info.is_read or info.method == TRANSACTION or self.is_deferred(actors[0]):
-            return False
-        is_new = info.names not in self._replayed_methods
-        self._replayed_methods.add(info.names)
-        # This replica may have started from a snapshot, after a call that was left to followers while there were none.
-        is_due = (is_new and not self.is_cheap(actors[0])) if sample is None else sample.needs_trial
-        return info.has_lost_trial or (is_due and self._takes_trial(info, actors, command))
-
-    def _takes_trial(self, info: MethodInfo, actors: Actors, command: Call) -> bool:
-        """Return whether a call that is due deserves a trial, although its state is not cheap. If so, count it.
-
-        Followers share the leader's order of sets, so only a trial shows what a restore would do with them.
-        """
-        instance = self.instance_of(actors[0])
-        growth_bytes = info.bytes_per_call + len(command[1])
-        size = self.measured_size(actors[0])
-        with self.inspecting(actors[0]):
-            if max(size, growth_bytes) < COSTLY_CHECK_BYTES and self.is_below(actors, COSTLY_CHECK_BYTES):
-                if info.calls > 1 and not info.needs_set_for_trial:
-                    info.needs_set_for_trial = is_slow_to_pickle(instance)
-                return info.calls == 1 or not info.needs_set_for_trial or has_own_set(instance)
-            if info.large_trials * max(size, COSTLY_CHECK_BYTES) >= REPEATED_TRIAL_BYTES:
-                return False
-            has_set = has_own_set(instance)
-        info.large_trials += has_set
-        return has_set
 
     def _abandon_own_execution(self, accepted: Outcome) -> None:
         """Give up what an accepted state lacks. This applies even to a replica that has reproduced every call."""

@@ -15,7 +15,7 @@ from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.entries import Audit, Batch, Command, MemorySet, Open, Outcome
 from rayrdma.replication.consensus.interface import HUGE_SNAPSHOT_BYTES
 from rayrdma.replication.consensus.sessions import POSITIONS_PER_SLOT
-from rayrdma.replication.executor import auditor, executor, factory, follower, stand_alone
+from rayrdma.replication.executor import auditor, executor, factory, follower, stand_alone, trial_schedule
 from rayrdma.replication.executor.auditor import Host
 from rayrdma.replication.lifecycle import replay
 from rayrdma.replication.serde.calls import pack
@@ -118,7 +118,9 @@ def test_exactly_the_replays_that_differ_are_reported():
 @pytest.mark.sampled
 @pytest.mark.parametrize("bug", read_patches(Path(__file__).with_name("replay.diff")), ids=lambda each: each.name)
 def test_a_mutant_is_caught(bug):
-    names = mutate(factory, bug.name, bug.edits, {}, [outcomes, verifier, follower, auditor, executor, stand_alone])
+    names = mutate(
+        factory, bug.name, bug.edits, {}, [outcomes, verifier, follower, trial_schedule, auditor, executor, stand_alone]
+    )
     with rejecting_missing_names(), pytest.raises(AssertionError, match=bug.told_by):
         check(names["create_sessions"])
 

@@ -1,0 +1,104 @@
+"""Decides which calls of a costly state get a trial, and gives it to them while they are replayed (rule E5)."""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
+from functools import cache, partial
+from typing import Any
+
+from rayrdma.replication.consensus.entries import MemorySet, Sample
+from rayrdma.replication.consensus.interface import TRANSACTION, Call
+from rayrdma.replication.executor.commands import COSTLY_CHECK_BYTES, Actors, MethodInfo
+from rayrdma.replication.executor.follower import Follower
+from rayrdma.replication.executor.follower_trials import Verdict
+from rayrdma.replication.serde.sets import has_own_set
+from rayrdma.replication.state_machine.background_copy import is_slow_to_pickle
+from rayrdma.replication.state_machine.outcomes import StateDigester, state_digest
+from rayrdma.replication.state_machine.verifier import MethodNames
+
+REPEATED_TRIAL_BYTES = 8 << 20
+"""How much large state a method's trials cover after its first, which may not have used the set."""
+
+
+class TryingFollower(Follower):
+    """A `Follower` that makes the trials for which the leader's callers should not wait."""
+
+    def __init__(
+        self, machine: Any, max_sessions: int, memories: MemorySet, cache_bytes: int, eviction_slots: int
+    ) -> None:
+        super().__init__(machine, max_sessions, memories, cache_bytes, eviction_slots)
+        self._replayed_methods: set[MethodNames] = set()  # unlike their counts, these outlast a snapshot
+
+    @abstractmethod
+    def instance_of(self, actor: str) -> Any:
+        """Return an actor's instance, or None if it is not loaded."""
+
+    @abstractmethod
+    def is_below(self, actors: Actors, max_bytes: int) -> bool:
+        """Return whether the states of some actors together are smaller than ``max_bytes``.
+
+        The result may come from an estimate, or from an earlier measurement.
+        """
+
+    @abstractmethod
+    def is_cheap(self, actor: str) -> bool:
+        """Return whether callers may wait while an actor's state is checked, tried or digested."""
+
+    @abstractmethod
+    def measured_size(self, actor: str) -> int:
+        """Return an actor's size in bytes when it was last measured, as a check, a snapshot or an audit does."""
+
+    @abstractmethod
+    def copy_for_trial(self, info: MethodInfo, actor: str, command: Call) -> Callable[[StateDigester], bool]:
+        """Pickle an actor before a command. Return the function that tries it afterwards, as `Savepoint` does."""
+
+    def inspecting(self, actor: str) -> AbstractContextManager[None]:
+        """Return a context in which a hang or a crash is blamed on an actor, although none of its methods runs."""
+        return nullcontext()
+
+    def _replay_sample(self, call: tuple[MethodInfo, Actors], sample: Sample | None, command: Call) -> bytes:
+        info, actors = call
+        trials = self.trials
+        run = partial(self.machine.call, *command)
+        is_tried = trials is not None and self._needs_trial(info, actors, sample, command)
+        if trials is not None and (is_tried or info.is_on_trial):
+            trials.record_call(info, actors[0], self._slot)
+
+        def copy_state() -> Verdict:
+            expected = cache(partial(state_digest, partial(self.state_digest, actors, False)))
+            return partial(self.copy_for_trial(info, actors[0], command), expected)
+
+        result = trials.replay(info, copy_state, run) if trials is not None and is_tried else run()
+        if sample is not None and sample.size:
+            self.adopt_size(self.size_mark(), sample.size)
+        return result
+
+    def _needs_trial(self, info: MethodInfo, actors: Actors, sample: Sample | None, command: Call) -> bool:
+        if not info.is_user_code or info.is_read or info.method == TRANSACTION or self.is_deferred(actors[0]):
+            return False
+        is_new = info.names not in self._replayed_methods
+        self._replayed_methods.add(info.names)
+        # This replica may have started from a snapshot, after a call that was left to followers while there were none.
+        is_due = (is_new and not self.is_cheap(actors[0])) if sample is None else sample.needs_trial
+        return info.has_lost_trial or (is_due and self._takes_trial(info, actors, command))
+
+    def _takes_trial(self, info: MethodInfo, actors: Actors, command: Call) -> bool:
+        """Return whether a call that is due deserves a trial, although its state is not cheap. If so, count it.
+
+        Followers share the leader's order of sets, so only a trial shows what a restore would do with them.
+        """
+        instance = self.instance_of(actors[0])
+        growth_bytes = info.bytes_per_call + len(command[1])
+        size = self.measured_size(actors[0])
+        with self.inspecting(actors[0]):
+            if max(size, growth_bytes) < COSTLY_CHECK_BYTES and self.is_below(actors, COSTLY_CHECK_BYTES):
+                if info.calls > 1 and not info.needs_set_for_trial:
+                    info.needs_set_for_trial = is_slow_to_pickle(instance)
+                return info.calls == 1 or not info.needs_set_for_trial or has_own_set(instance)
+            if info.large_trials * max(size, COSTLY_CHECK_BYTES) >= REPEATED_TRIAL_BYTES:
+                return False
+            has_set = has_own_set(instance)
+        info.large_trials += has_set
+        return has_set
