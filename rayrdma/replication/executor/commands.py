@@ -36,6 +36,7 @@ class MethodInfo:
         is_read: whether the method is read-only, and is logged only to keep its order.
         is_declared: whether a stand-alone actor's method has ``@rayrdma.by_state``, or calls a method that has.
         calls: how many calls any leader has executed since the last one that was rolled back.
+        was_rolled_back: whether that was its latest checked call, so that a retry is checked at any cost.
         changes_globals: whether the last watched call changed a global, which a trial would change again.
         large_trials: how many calls were tried on a state of `COSTLY_CHECK_BYTES` or more.
         needs_set_for_trial: whether a call has found the state too slow to pickle for a trial without a reason.
@@ -54,6 +55,7 @@ class MethodInfo:
     is_read: bool = False
     is_declared: bool = False
     calls: int = 0
+    was_rolled_back: bool = False
     changes_globals: bool = False
     large_trials: int = 0
     needs_set_for_trial: bool = False

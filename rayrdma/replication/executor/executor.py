@@ -286,7 +286,8 @@ class Executor(Auditor):
         info.count_call()
         attempt = Attempt(info, actors, command, by_state)
         if attempt.is_due and info.method != TRANSACTION:  # a transaction is checked when it commits
-            attempt.is_sampled = by_state or self._measure_is_cheap(actors[0])  # such a call is pickled anyway
+            # A call by state is pickled anyway.
+            attempt.is_sampled = by_state or info.was_rolled_back or self._measure_is_cheap(actors[0])
             if self._makes_costly_trial(attempt):
                 if attempt.is_sampled:  # the call may make the state costly, and empty the set
                     attempt.must_try = has_own_set(self.instance_of(actors[0]))

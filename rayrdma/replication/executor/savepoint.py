@@ -88,6 +88,7 @@ class Savepoint(Generic[S]):
         except Replaced:
             self.roll_back()
             raise
+        self._info.was_rolled_back = False
         record_check(self._info, self._command[1], result, size - self._before.size)
 
     def _checked_size(self, result: bytes) -> int:
@@ -108,4 +109,5 @@ class Savepoint(Generic[S]):
     def roll_back(self) -> None:
         """Undo the command. The method's next call is checked too."""
         self._info.calls = 0
+        self._info.was_rolled_back = True
         self._subject.return_to(self._before)

@@ -7,6 +7,7 @@ import pytest
 
 import rayrdma
 from rayrdma.model.errors import UsageError
+from rayrdma.replication.consensus.interface import StateTooLarge
 from rayrdma.replication.executor.deferred_digest import DeferredDigest
 from rayrdma.replication.executor.executor import Executor
 from rayrdma.replication.executor.follower_trials import FollowerTrials
@@ -46,6 +47,9 @@ class Table:
 
     def stamp(self):
         self.kept.append(SOURCES["undeclared"]())
+
+    def inflate(self):
+        self.ballast = bytes(2_000_000)
 
     def vary(self):
         return SOURCES["undeclared"]()
@@ -257,6 +261,15 @@ def test_replicas_agree_again_if_the_leader_dies_before_such_a_call_is_audited(o
         assert "Table.stamp" in str(actor.status().nondeterministic)
         cluster.kill_leader(actor)
         assert actor.get() == kept
+
+
+@each_kind
+def test_a_call_that_was_refused_as_too_large_is_refused_again(options):
+    with SimulatedCluster(storage=False) as cluster:
+        actor = filled(cluster, {**options, "state_bytes": 1_000_000})
+        for _ in range(4):
+            with pytest.raises(StateTooLarge):
+                actor.inflate()
 
 
 def test_a_change_of_a_class_attribute_is_reported_although_it_cannot_be_refused():
