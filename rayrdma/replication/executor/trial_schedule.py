@@ -30,6 +30,7 @@ class TryingFollower(Follower):
     ) -> None:
         super().__init__(machine, max_sessions, memories, cache_bytes, eviction_slots)
         self._replayed_methods: set[MethodNames] = set()  # unlike their counts, these outlast a snapshot
+        self._last_with_set: str | None = None  # the actor in which the latest search has found a set
 
     @abstractmethod
     def instance_of(self, actor: str) -> Any:
@@ -96,9 +97,15 @@ class TryingFollower(Follower):
             if max(size, growth_bytes) < COSTLY_CHECK_BYTES and self.is_below(actors, COSTLY_CHECK_BYTES):
                 if info.calls > 1 and not info.needs_set_for_trial:
                     info.needs_set_for_trial = is_slow_to_pickle(instance)
-                return info.calls == 1 or not info.needs_set_for_trial or has_own_set(instance)
+                return info.calls == 1 or not info.needs_set_for_trial or self._holds_set(actors[0])
             if info.large_trials * max(size, COSTLY_CHECK_BYTES) >= REPEATED_TRIAL_BYTES:
                 return False
-            has_set = has_own_set(instance)
+            has_set = self._holds_set(actors[0])
         info.large_trials += has_set
         return has_set
+
+    def _holds_set(self, actor: str) -> bool:
+        # A search touches every object, so each waiting child would keep a copy of them. A needless trial costs less.
+        if actor != self._last_with_set or self.trials is None or not self.trials.is_pending:
+            self._last_with_set = actor if has_own_set(self.instance_of(actor)) else None
+        return actor == self._last_with_set
