@@ -166,6 +166,14 @@ def describe_copying(method: str, size: int) -> str:
     )
 
 
+def describe_uncopyable(error: UsageError) -> str:
+    """Return the warning for a state that an unchecked call has left unfit for pickling."""
+    return (
+        "a call has stored a value that cannot be pickled, so leaders may restart, and writes are refused until "
+        f"actor.__ray_call__(setattr, <attribute>, None) or a method removes it: {error}"
+    )
+
+
 def not_executed(cls: type, method: str, error: UsageError) -> UsageError:
     """Return the error for a call that was rolled back because of ``error``."""
     return UsageError(f"{cls.__name__}.{method.removeprefix(OUTBOX_PREFIX)} {NOT_EXECUTED}, because {error}")

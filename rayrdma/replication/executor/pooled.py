@@ -11,7 +11,7 @@ from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import Any
 
-from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.blobs.records import encode_record, record_decoder
 from rayrdma.replication.consensus.entries import Command, MemorySet, Outcome
@@ -34,6 +34,7 @@ from rayrdma.replication.executor.commands import (
     Actors,
     MethodInfo,
     Replaced,
+    describe_uncopyable,
     fatal_call_error,
     fatal_call_refusal,
     refusal,
@@ -260,8 +261,12 @@ class PoolExecutor(Executor):
         return bool(self._inspect(member, partial(is_cheap, member)))
 
     def check_copyable(self, actor: str) -> None:
-        if (member := self._pool.loaded.get(actor)) is not None:
-            self._pool.pack(member)
+        member = self._pool.loaded.get(actor)
+        if member is not None and actor not in self._pool.markers.suspects:  # a suspect's code must not run here
+            try:
+                self._pool.pack(member, must_pickle=True)
+            except UsageError as error:
+                self._host.warn(describe_uncopyable(error))
 
     def copy_for_trial(self, info: MethodInfo, actor: str, command: Call) -> Callable[[StateDigester], bool]:
         member = self._pool.load_member(actor)

@@ -42,6 +42,7 @@ from rayrdma.replication.executor.commands import (
     Actors,
     MethodInfo,
     Replaced,
+    describe_uncopyable,
     fatal_call_refusal,
     refusal,
 )
@@ -176,8 +177,11 @@ class StandAloneExecutor(Executor):
         return self._measured_size
 
     def check_copyable(self, actor: str) -> None:
-        with suppress(UsageError):
-            self.snapshot()
+        try:
+            self.measure()
+        except UsageError as error:
+            self._host.warn(describe_uncopyable(error))  # first, because the next step may restart this replica
+            self._snapshot_with_history()
 
     def exempt_from_rollbacks(self, actors: Actors) -> None:
         self.machine.forget_calls(may_fork=True)

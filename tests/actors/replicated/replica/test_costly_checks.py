@@ -219,13 +219,14 @@ def test_a_deterministic_method_beside_a_set_is_not_blamed(options):
 @each_kind
 @pytest.mark.parametrize("kilobytes", [0, 1500])
 @pytest.mark.parametrize("kills", [False, True])
-def test_an_unchecked_first_call_that_cannot_be_pickled_is_reported_and_repaired(options, kilobytes, kills):
+def test_an_unchecked_first_call_that_cannot_be_pickled_is_reported_and_repaired(options, kilobytes, kills, caplog):
     with SimulatedCluster() as cluster:
         actor = filled(cluster, options, kilobytes)
         actor.spoil()
         if kills:
             cluster.kill_leader(actor)
         cluster.advance(5)
+        assert "a call has stored a value that cannot be pickled" in caplog.text
         with pytest.raises(UsageError, match=r"an earlier call has stored a value.*kept"):
             actor.count()
         actor.__ray_call__(setattr, "kept", [])
