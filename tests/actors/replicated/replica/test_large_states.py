@@ -244,7 +244,8 @@ def test_another_replica_takes_over_a_snapshot_without_serializing_the_state(mon
         scene.add(CALLS_PER_DRAFT + 400, ARGUMENT)
         getattr(kernel, fault)(snapshot_writer(scene))
         scene.add(300)
-        assert scene.events["take"] == 0
+        # A remote follower may still be behind the snapshot when the leader takes it over, and then makes its own.
+        assert scene.events["take"] <= (nodes > 1)
         for process in scene.incarnations:
             kernel.kill(process)
         scene.add(1)
@@ -338,7 +339,7 @@ def test_a_replica_that_cannot_fork_copies_the_state_itself(monkeypatch):
     with SimulatedCluster(storage=False) as cluster:
         cluster._world.linker.patch(protocol, "fork_call", lambda function, timeout_s: None)
         scene = Scene(cluster, monkeypatch)
-        scene.add(3 * CALLS_PER_DRAFT, ARGUMENT)
+        scene.add(5 * CALLS_PER_DRAFT, ARGUMENT)  # the first snapshot takes batches of twice the state's size
         assert scene.events["take"] > 0 == scene.events["_adopt_draft"]
         for process in scene.incarnations:
             cluster._world.kernel.kill(process)
