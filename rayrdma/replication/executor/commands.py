@@ -169,7 +169,7 @@ def describe_copying(method: str, size: int) -> str:
 def describe_uncopyable(error: UsageError) -> str:
     """Return the warning for a state that an unchecked call has left unfit for pickling."""
     return (
-        "a call has stored a value that cannot be pickled, so leaders may restart, and writes are refused until "
+        "a call has stored a value that cannot be pickled, so leaders may restart, and will then refuse writes until "
         f"actor.__ray_call__(setattr, <attribute>, None) or a method removes it: {error}"
     )
 

@@ -51,6 +51,10 @@ class Table:
     def inflate(self):
         self.ballast = bytes(2_000_000)
 
+    @rayrdma.by_state
+    def publish(self):
+        pass
+
     def vary(self):
         return SOURCES["undeclared"]()
 
@@ -186,7 +190,8 @@ def test_a_follower_that_has_missed_the_due_calls_tries_the_next_one():
 
 
 @pytest.mark.parametrize("diverges", [False, True])
-def test_a_failover_does_not_wait_for_a_digest_but_compares_it_later(monkeypatch, diverges):
+@pytest.mark.parametrize("publishes", [False, True])
+def test_a_failover_does_not_wait_for_a_digest_but_compares_it_later(monkeypatch, diverges, publishes):
     with SimulatedCluster(storage=False) as cluster:
         actor = filled(cluster, {})
         leader = actor.status().leader.pid
@@ -200,6 +205,9 @@ def test_a_failover_does_not_wait_for_a_digest_but_compares_it_later(monkeypatch
             cluster.kill_leader(actor)
             actor.get()
             assert len(results) == 1  # the old leader's
+            if publishes:  # this call would make the new leader's state the right one, so it waits for the comparison
+                with pytest.raises(rayrdma.StateDiverged) if diverges else nullcontext():
+                    actor.publish()
         cluster.advance(10)
         with pytest.raises(rayrdma.StateDiverged) if diverges else nullcontext():
             actor.get()
