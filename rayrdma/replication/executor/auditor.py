@@ -161,6 +161,7 @@ class Auditor(TryingFollower):
         return None if fork is None else fork(function, BACKGROUND_TIMEOUT_S + self.size / BACKGROUND_BYTES_PER_S)
 
     def begin_term(self) -> None:
+        self._compare_deferred_digest(waits=True)  # a leader must not serve a state that the log shows to be wrong
         self._has_verifier = False
         self._may_vary = set()
 
@@ -299,11 +300,12 @@ class Auditor(TryingFollower):
 
     def audit(self, request: Audit, slot: int) -> bytes:
         if self._outcomes is None:
-            return super().audit(request, slot)
+            result = super().audit(request, slot)
+            if self._host.is_leader():  # it is applying the end of its predecessor's log
+                self._compare_deferred_digest(waits=True)
+            return result
         actor = request.actor_id
         outcome = None
-        if request.wants == STATE:  # a new leader must not spread a state that differs from its predecessor's
-            self._compare_deferred_digest(waits=True)
         if actor not in self.verifier.differences and self.is_user_actor(actor) is not None:
             if request.wants == DIGEST:
                 outcome = self._audit_digest(actor, is_routine=True) if actor in self._unaudited else None
@@ -320,7 +322,7 @@ class Auditor(TryingFollower):
 
     def _deferred_outcome(self, actor: str) -> Outcome | None:
         deferred = self._deferred_digest
-        if deferred is None or deferred.expected is not None or not deferred.is_ready:
+        if deferred is None or not deferred.is_ready:
             return None
         digest = self._take_deferred_digest()
         if not digest:  # the fork has failed, so the audit is due again
@@ -372,11 +374,10 @@ class Auditor(TryingFollower):
             if now >= self._follower_deadline_ns:
                 self._has_verifier = False
                 audits += [Audit(actor, STATE) for actor in waiting]
-        self._compare_deferred_digest()  # with that of the previous leader
         if (deferred := self._deferred_digest) is not None:
             if deferred.actor in self.verifier.differences:  # this replica's digest is not to be trusted
                 self._deferred_digest = None
-            elif deferred.expected is None and deferred.is_ready:
+            elif deferred.is_ready:
                 audits.append(Audit(deferred.actor, DIGEST_RESULT))
         if now < self._budget.available_ns:
             return audits if deferred or self._unaudited or is_waiting else None

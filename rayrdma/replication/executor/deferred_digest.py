@@ -2,7 +2,7 @@
 
 An audit whose outcome has ``digest_follows`` makes every replica start a digest of its state. A later audit carries the
 leader's result. A follower compares its own with that once it is ready, and keeps applying the log meanwhile. If it
-waited, the ring would fill up, and a failover would have to wait too.
+waited, the ring would fill up. It waits only before it leads, so that no leader has a comparison pending.
 """
 
 from __future__ import annotations

@@ -278,13 +278,10 @@ class Executor(Auditor):
     def _begin(self, call: tuple[MethodInfo, Actors], command: Call) -> Attempt:
         """Admit a call, and decide whether it is replicated by state, and whether it is sampled."""
         info, actors = call
-        if self.verifier.differences:
-            self._refuse_if_diverged(actors)
+        if self.verifier.differences and (error := self.divergence_error(actors)):
+            raise refusal(error)
         is_declared = self.admit(call, command)
         wants_state = is_declared or ((bool(self.findings) or self.may_verify) and self._is_by_state(info, actors))
-        if wants_state:  # a new leader must not spread a state that differs from its predecessor's
-            self._compare_deferred_digest(waits=True)
-            self._refuse_if_diverged(actors)
         by_state = wants_state and self.may_log_state(info)
         info.count_call()
         attempt = Attempt(info, actors, command, by_state)
@@ -297,10 +294,6 @@ class Executor(Auditor):
                 else:
                     attempt.is_sampled = attempt.must_try = self._takes_trial(info, actors, command)
         return attempt
-
-    def _refuse_if_diverged(self, actors: Actors) -> None:
-        if error := self.divergence_error(actors):
-            raise refusal(error)
 
     def _makes_costly_trial(self, attempt: Attempt) -> bool:
         """Return whether a call's trial cannot be left to followers: there are none, or its result must be verified."""

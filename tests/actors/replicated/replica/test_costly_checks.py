@@ -51,10 +51,6 @@ class Table:
     def inflate(self):
         self.ballast = bytes(2_000_000)
 
-    @rayrdma.by_state
-    def publish(self):
-        pass
-
     def vary(self):
         return SOURCES["undeclared"]()
 
@@ -190,8 +186,7 @@ def test_a_follower_that_has_missed_the_due_calls_tries_the_next_one():
 
 
 @pytest.mark.parametrize("diverges", [False, True])
-@pytest.mark.parametrize("publishes", [False, True])
-def test_a_failover_does_not_wait_for_a_digest_but_compares_it_later(monkeypatch, diverges, publishes):
+def test_a_follower_waits_for_its_digest_only_before_it_leads(monkeypatch, diverges):
     with SimulatedCluster(storage=False) as cluster:
         actor = filled(cluster, {})
         leader = actor.status().leader.pid
@@ -202,15 +197,11 @@ def test_a_failover_does_not_wait_for_a_digest_but_compares_it_later(monkeypatch
             (actor.stamp if diverges else actor.count)()
             results = spy(patch, DeferredDigest, "result")
             cluster.advance(2)
+            assert len(results) == 1  # the leader's
             cluster.kill_leader(actor)
-            actor.get()
-            assert len(results) == 1  # the old leader's
-            if publishes:  # this call would make the new leader's state the right one, so it waits for the comparison
-                with pytest.raises(rayrdma.StateDiverged) if diverges else nullcontext():
-                    actor.publish()
-        cluster.advance(10)
-        with pytest.raises(rayrdma.StateDiverged) if diverges else nullcontext():
-            actor.get()
+            with pytest.raises(rayrdma.StateDiverged) if diverges else nullcontext():
+                actor.get()
+            assert len(results) > 1
         rayrdma.accept_state(actor)
 
 
