@@ -364,6 +364,11 @@ class Sessions:
         """Whether this replica is known not to have reproduced a command."""
         return False
 
+    @property
+    def may_have_diverged(self) -> bool:
+        """Whether it `has_diverged`, or has yet to compare its state with a digest that it has applied."""
+        return False
+
     def substitute(self, command: Command) -> Command | None:
         """Return a short command to log in place of a large one that would not be executed, or else None.
 

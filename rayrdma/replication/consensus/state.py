@@ -154,7 +154,7 @@ class ReplicaState:
     @property
     def is_readable(self) -> bool:
         """Whether this replica may reveal its state at once: all of it is committed, and none of it is in doubt."""
-        return self.uncommitted is None and not self.sessions.unverified and not self.sessions.has_diverged
+        return self.uncommitted is None and not self.sessions.unverified and not self.sessions.may_have_diverged
 
     def when_committed(self, callback: Callable[[], None]) -> None:
         """Call ``callback`` as soon as the state reflects exactly the applied slots, which may be at once."""

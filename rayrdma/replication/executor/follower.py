@@ -379,6 +379,11 @@ class Follower(Sessions, ABC):
     def has_diverged(self) -> bool:
         return bool(self.verifier.differences)
 
+    @property
+    def may_have_diverged(self) -> bool:
+        deferred = self._deferred_digest
+        return bool(self.verifier.differences) or (deferred is not None and deferred.expected is not None)
+
     def report(self, previous: Report) -> Report | None:
         """Return what the leader must learn from this replica, given its last report that had no differences."""
         self._compare_deferred_digest()
