@@ -29,6 +29,7 @@ class Heartbeat(msgspec.Struct, array_like=True, frozen=True):
         claim: the number of the latest claim to the lead that the replica knows; 0 if there is none.
         is_claimant: whether that claim is the replica's own.
         has_flights: whether it waits for the results of calls that it has made to Ray.
+        is_behind: whether it would have to load or compare a state before it could lead.
     """
 
     count: int
@@ -36,6 +37,7 @@ class Heartbeat(msgspec.Struct, array_like=True, frozen=True):
     is_claimant: bool = False
     priority: Priority = Priority.HOSTED
     has_flights: bool = False
+    is_behind: bool = False
 
 
 NO_HEARTBEAT = Heartbeat(-1)

@@ -6,7 +6,8 @@ Rule:
 1. Before a replica starts a term, it *claims* the lead in its heartbeat, with a number above all earlier ones.
    The number is at least the time in milliseconds, so that it also exceeds a claim that a partition has hidden.
 2. Every replica follows the holder of the latest claim for as long as it does not suspect that holder.
-3. If there is none, the replica with the best `Priority`, and then the lowest process id, makes the next claim.
+3. If there is none, the replica with the best `Priority` makes the next claim. Among equals, one that is behind comes
+   last, because callers would wait for it. The lowest process id wins a tie.
 4. A replica first *surveys* the heartbeats on a majority of the memories, like Raft's pre-vote. So does a leader that
    has lost its term. One that was restarted, paused or cut off thus finds the current leader instead of deposing it.
 5. A preferred replica also claims the lead from a healthy leader, between two of its calls. It first gives that leader
@@ -48,11 +49,13 @@ class Candidacy(NamedTuple):
     Attributes:
         has_flights: returns whether this process waits for the results of calls to Ray.
         led_before_move: whether the previous incarnation was the leader, and ended only because the log has moved.
+        is_behind: returns the value for `Heartbeat.is_behind`.
     """
 
     priority: Priority
     has_flights: Callable[[], bool]
     led_before_move: bool
+    is_behind: Callable[[], bool] = bool
 
 
 class ClaimBoard(MemoryBoard):
@@ -178,6 +181,10 @@ class StableOmega(IdleAwareOmega):
     def _rank(self, process: int) -> tuple[Priority, int]:
         return self._heartbeat_of(process).priority, process
 
+    def _place_in_line(self, process: int) -> tuple[Priority, bool, int]:
+        heartbeat = self._heartbeat_of(process)
+        return heartbeat.priority, heartbeat.is_behind, process
+
     def _follow_latest_claim(self) -> None:
         """Update `claimant`. Of two concurrent claims with the same number, that of the lower process id counts."""
         self._latest_claim = max([self._latest_claim, *(each.claim for each in self._board.heartbeats.values())])
@@ -193,7 +200,7 @@ class StableOmega(IdleAwareOmega):
 
     def _successor(self) -> int:
         """Return the replica that should make the next claim."""
-        candidates = sorted(filter(self._may_be_alive, self._trusted_processes()), key=self._rank)
+        candidates = sorted(filter(self._may_be_alive, self._trusted_processes()), key=self._place_in_line)
         others = [process for process in candidates if process != self._process]
         # The others have not seen a process that has just restarted, and so choose among themselves.
         return others[0] if self._new and others else candidates[0]
@@ -258,11 +265,19 @@ class StableOmega(IdleAwareOmega):
         self._send_heartbeat()
 
     def _update_heartbeat(self, candidacy: Candidacy) -> None:
-        self._board.own = Heartbeat(0, self._latest_claim, self.claimant == self._process, candidacy.priority)
+        self._board.own = msgspec.structs.replace(
+            self._board.own,
+            claim=self._latest_claim,
+            is_claimant=self.claimant == self._process,
+            priority=candidacy.priority,
+        )
 
     def _send_heartbeat(self) -> None:
-        if self._candidacy is not None and self._candidacy.has_flights():
-            self._board.own = msgspec.structs.replace(self._board.own, has_flights=True)
+        # These change only when they are published, so that this process elects by the same values as the others.
+        if (candidacy := self._candidacy) is not None:
+            self._board.own = msgspec.structs.replace(
+                self._board.own, has_flights=candidacy.has_flights(), is_behind=candidacy.is_behind()
+            )
         super()._send_heartbeat()
 
     def _request_reports(self) -> None:

@@ -183,7 +183,7 @@ class Incarnation:
             board,
             count_steps=lambda: self.process.steps,
             on_leader_change=self._handle_leader_change,
-            candidacy=candidacy,
+            candidacy=candidacy and candidacy._replace(is_behind=lambda: self.replica.is_behind),
         )
         snapshot_regions = [snapshot_region(process) for process in range(n)]
         self.capacity = partial(

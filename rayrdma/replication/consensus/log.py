@@ -144,6 +144,12 @@ class Replica:
         self._snapshot_due = process.signal()  # signalled when a snapshot of a large state is due
         # A leader does not poll the memories. This signal resumes polling when it needs snapshots or its term ends.
         self._resume_polling = process.signal()
+        self._is_loading = False
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether this replica would have to load or compare a state before it could lead. Any thread may ask."""
+        return self._is_loading or self.state.sessions.may_have_diverged
 
     async def run(self) -> None:
         """Follow the log, and lead when nominated, on each successive set of memories. Never returns."""
@@ -396,7 +402,9 @@ class Replica:
                 if slot == self.state.applied + 1 and self.leader is None and sessions.memories is memories:
                     self.apply(slot, batch)
         elif found is not None and found.slot > self.state.applied:
+            self._is_loading = True  # an error ends this replica, so it need not reset the flag
             self.state.install(found)
+            self._is_loading = False
             if self.state.sessions.memories != memories:
                 self._leave_memories()
             elif self.leader is not None:
