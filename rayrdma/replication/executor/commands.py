@@ -188,8 +188,11 @@ def still_uncopyable(cls: type, method: str, error: UsageError) -> StateNotCopya
     return StateNotCopyable(str(not_executed(cls, method, cause)))
 
 
-def watch_class(cls: type, info: MethodInfo) -> Callable[[], None]:
-    """Return a function that warns if a global has changed since, and raises UsageError if a class attribute has."""
+def watch_class(cls: type, info: MethodInfo, can_roll_back: bool) -> Callable[[], None]:
+    """Return a function that warns if a global has changed since, and raises UsageError if a class attribute has.
+
+    That attribute is reset only if the call can be rolled back. Otherwise followers replay the change, and keep it.
+    """
     attributes = copy_class_attributes(cls)
     global_values = read_globals(cls)
     settings = read_settings()
@@ -199,6 +202,6 @@ def watch_class(cls: type, info: MethodInfo) -> Callable[[], None]:
         for name, setting in changed_settings(settings).items():
             info.changes_globals = True
             warn_safely(f"a method of {cls.__name__} changes {name}, which is not replicated; {setting.remedy}")
-        check_class_attributes_unchanged(attributes)
+        check_class_attributes_unchanged(attributes, resets=can_roll_back)
 
     return check

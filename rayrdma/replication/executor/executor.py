@@ -286,8 +286,11 @@ class Executor(Auditor):
         info.count_call()
         attempt = Attempt(info, actors, command, by_state)
         if attempt.is_due and info.method != TRANSACTION:  # a transaction is checked when it commits
+            # A state rarely becomes cheap again, so only first calls and audits spend time on finding that out.
+            may_be_cheap = info.calls == 1 or actors[0] not in self._costly
             # A call by state is pickled anyway.
-            attempt.is_sampled = by_state or info.was_rolled_back or self._measure_is_cheap(actors[0])
+            is_required = by_state or info.was_rolled_back
+            attempt.is_sampled = is_required or (may_be_cheap and self._measure_is_cheap(actors[0]))
             if self._makes_costly_trial(attempt):
                 if attempt.is_sampled:  # the call may make the state costly, and empty the set
                     attempt.must_try = has_own_set(self.instance_of(actors[0]))
@@ -301,11 +304,11 @@ class Executor(Auditor):
 
     def _run_and_watch_class(self, attempt: Attempt) -> None:
         """Execute a call that is due but has no savepoint, and warn if it changes a global or a class attribute."""
-        check_class = watch_class(self.class_of(attempt.actors[0]), attempt.info)
+        check_class = watch_class(self.class_of(attempt.actors[0]), attempt.info, can_roll_back=False)
         self._run(attempt, is_checked=False)
         try:
             check_class()
-        except UsageError as error:  # the call cannot be rolled back
+        except UsageError as error:
             attempt.info.changes_globals = True
             warn_safely(str(error))
 

@@ -79,7 +79,7 @@ class Savepoint(Generic[S]):
         # These are sent again until the repair, and each attempt would repeat their I/O.
         if self._before.error and (info.method in LOOP_COMMANDS or info.method.startswith(OUTBOX_PREFIX)):
             raise refusal(still_uncopyable(self._class, info.method, self._before.error))
-        self._check_class = watch_class(self._class, info) if watches_class else None
+        self._check_class = watch_class(self._class, info, can_roll_back=True) if watches_class else None
 
     def check(self, result: bytes) -> None:
         """If the command that has just run must not be logged, roll it back and raise `Replaced`."""

@@ -29,16 +29,17 @@ def copy_class_attributes(kind: type) -> list[tuple[type, str, Any]]:
     return copies
 
 
-def check_class_attributes_unchanged(shared: list[tuple[type, str, Any]]) -> None:
+def check_class_attributes_unchanged(shared: list[tuple[type, str, Any]], resets: bool) -> None:
     """Raise UsageError if a method has changed one of the class attributes that `copy_class_attributes` copied.
 
-    The changed attribute is reset to its copy. An attribute whose name starts with an underscore may be a harmless
-    cache, so changing it causes a warning instead of an error.
+    With ``resets``, the changed attribute is reset to its copy. An attribute whose name starts with an underscore may
+    be a harmless cache, so changing it causes a warning instead of an error.
     """
     for owner, name, value in shared:
         current = getattr(owner, name)
         if current is not value and digest(current) != digest(value):
-            setattr(owner, name, value)
+            if resets:
+                setattr(owner, name, value)
             message = f"{owner.__name__}.{name} is a class attribute, which is not replicated; set it in __init__"
             if not name.startswith("_"):
                 raise UsageError(message)
