@@ -215,6 +215,7 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
         had_large_trial: whether the command had a trial on a large state, which a later leader need not repeat.
         inputs: the command's `Moment.inputs`; None if it has called no blocking step, or has ``new_state``.
         sample: None, unless the call was checked, or was its method's first, second, fourth and so on.
+        audited_size: with the result of a background digest, the actor's size in bytes when that began, if known.
     """
 
     result: bytes = b""
@@ -236,6 +237,7 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
     had_large_trial: bool = False
     inputs: StepInputs | None = None
     sample: Sample | None = None
+    audited_size: int = 0
 
 
 class Batch(Record, frozen=True, omit_defaults=True):

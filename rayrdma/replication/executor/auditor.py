@@ -234,9 +234,9 @@ class Auditor(TryingFollower):
     def _was_large(self, actor: str) -> bool:
         return self.measured_size(actor) >= COSTLY_CHECK_BYTES
 
-    def _begin_background_digest(self, actor: str) -> bool:
+    def _begin_background_digest(self, actor: str, measures_size: bool) -> bool:
         self._costly.add(actor)  # a follower learns that here, for its own term
-        return super()._begin_background_digest(actor)
+        return super()._begin_background_digest(actor, measures_size)
 
     def _await_follower(self, actors: Actors) -> None:
         """Hold back the results of the current slot until a follower has reproduced it."""
@@ -329,7 +329,7 @@ class Auditor(TryingFollower):
             self._unaudited[actor] = COMMANDS_PER_LARGE_AUDIT
             return None
         self._large_budget.charge(self.time, max(FORK_NS, deferred.work_ns))
-        return Outcome(state=digest, format=DIGEST_FORMAT)
+        return Outcome(state=digest, format=DIGEST_FORMAT, audited_size=deferred.size)
 
     def _audit_digest(self, actor: str, is_routine: bool) -> Outcome | None:
         if is_routine and self.time < self._budget.available_ns:
@@ -338,7 +338,7 @@ class Auditor(TryingFollower):
         if self._must_postpone_digest(actor, self.time, is_routine):
             return None
         self._unaudited.pop(actor, None)
-        if is_slow and self._begin_background_digest(actor):
+        if is_slow and self._begin_background_digest(actor, measures_size=True):
             return Outcome(format=DIGEST_FORMAT, digest_follows=True)
         with self._budget.spending(self.time):
             digest = state_digest(lambda: self.state_digest((actor,), True))

@@ -14,16 +14,20 @@ from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.verifier import Difference
 
 
-def digest_with_cost(machine: ActorMachine) -> bytes:
+def digest_with_cost(machine: ActorMachine, measures_size: bool) -> bytes:
     """Return an actor's digest, its assumed duration and the actor's size, as a `DeferredDigest`'s background call.
 
-    No call of a costly state may have been checked, so this also shows how much it has grown, and that it pickles.
+    No call of a costly state may have been checked, so the leader's call also shows how much it has grown, and that it
+    pickles. A follower's omits that work, and so is usually ready before the leader's result is logged.
     """
-    size = sum(memoryview(piece).nbytes for piece in dump_state(machine.value)) + len(machine.outbox.snapshot())
     meter = machine.execution.digest_work
     before_ns = meter.total_ns
     digest = machine.digest()
-    return b"%d %d %d" % (digest, meter.total_ns - before_ns, size)
+    work_ns = meter.total_ns - before_ns
+    size = 0
+    if measures_size:
+        size = sum(memoryview(piece).nbytes for piece in dump_state(machine.value)) + len(machine.outbox.snapshot())
+    return b"%d %d %d" % (digest, work_ns, size)
 
 
 class DeferredDigest:

@@ -137,7 +137,7 @@ class Follower(Sessions, ABC):
         return ()
 
     @abstractmethod
-    def digest_in_background(self, actor: str) -> BackgroundCall | None:
+    def digest_in_background(self, actor: str, measures_size: bool) -> BackgroundCall | None:
         """Start `digest_with_cost` for an actor in the background, or return None if that is impossible."""
 
     def is_deferred(self, actor: str, outcome: Outcome | None = None, is_command: bool = False) -> bool:
@@ -284,6 +284,8 @@ class Follower(Sessions, ABC):
             if request.wants == DIGEST_RESULT:
                 if (deferred := self._deferred_digest) is not None and deferred.actor == actor:
                     deferred.expected = stored, slot
+                    if stored.audited_size:
+                        self.adopt_size(deferred.size_mark, stored.audited_size)
                     # With a difference that only this digest can clear, this replica could not lead anyway.
                     self._compare_deferred_digest(waits=deferred.difference is not None)
             elif stored.digest_follows:
@@ -291,7 +293,7 @@ class Follower(Sessions, ABC):
                     self._compare_deferred_digest(waits=True)
                 if self.is_deferred(actor):
                     self._deferred_digest = None
-                elif not self._begin_background_digest(actor):
+                elif not self._begin_background_digest(actor, measures_size=False):
                     with old_array_digests() if self.format < FORMAT_WITH_CALLS else nullcontext():
                         own = state_digest(digest)
                     self._deferred_digest = DeferredDigest(own, actor, self.verifier.differences.get(actor))
@@ -313,11 +315,11 @@ class Follower(Sessions, ABC):
     def _is_digesting(self, actor: str) -> bool:
         return self._deferred_digest is not None and self._deferred_digest.actor == actor
 
-    def _begin_background_digest(self, actor: str) -> bool:
+    def _begin_background_digest(self, actor: str, measures_size: bool) -> bool:
         """Start a digest of an actor in the background. Return False if it must be computed here."""
         has_failed = self._background_digest_failed
         self._background_digest_failed = False
-        call = None if has_failed else self.digest_in_background(actor)
+        call = None if has_failed else self.digest_in_background(actor, measures_size)
         if call is not None:
             self._deferred_digest = DeferredDigest(call, actor, self.verifier.differences.get(actor), self.size_mark())
         return call is not None

@@ -277,11 +277,11 @@ class PoolExecutor(Executor):
             raise before.error
         return partial(subject.reproduces, (info.method, *command[1:]), before.state)
 
-    def digest_in_background(self, actor: str) -> BackgroundCall | None:
+    def digest_in_background(self, actor: str, measures_size: bool) -> BackgroundCall | None:
         if (member := self._pool.loaded.get(actor)) is None or member.record.leaves:
             return None
         self.exempt_from_rollbacks((actor,))
-        return self._pool.serialize_in_background(member, partial(digest_with_cost, member))
+        return self._pool.serialize_in_background(member, partial(digest_with_cost, member, measures_size))
 
     def exempt_from_rollbacks(self, actors: Actors) -> None:
         for member in filter(None, map(self._pool.loaded.get, actors)):

@@ -186,10 +186,10 @@ class StandAloneExecutor(Executor):
     def exempt_from_rollbacks(self, actors: Actors) -> None:
         self.machine.forget_calls(may_fork=True)
 
-    def digest_in_background(self, actor: str) -> BackgroundCall | None:
+    def digest_in_background(self, actor: str, measures_size: bool) -> BackgroundCall | None:
         # The checkpoint gets a fork of its own, so that a rollback need not wait for the digest, which is much slower.
         self.exempt_from_rollbacks(ITSELF)
-        return self._fork(partial(digest_with_cost, self.machine))
+        return self._fork(partial(digest_with_cost, self.machine, measures_size))
 
     def sent_digest(self, actors: Actors) -> int:
         return self.machine.outbox.digest()

@@ -62,7 +62,7 @@ class Replica:
         assert not self.machine.execution.unreproduced
 
     def begin_digest(self):
-        return DeferredDigest(self.executor.digest_in_background(""), "", None)
+        return DeferredDigest(self.executor.digest_in_background("", measures_size=True), "", None)
 
 
 @pytest.mark.sampled

@@ -8,6 +8,7 @@ import pytest
 import rayrdma
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import StateTooLarge
+from rayrdma.replication.executor import deferred_digest
 from rayrdma.replication.executor.deferred_digest import DeferredDigest
 from rayrdma.replication.executor.executor import Executor
 from rayrdma.replication.executor.follower_trials import FollowerTrials
@@ -59,6 +60,7 @@ class Table:
 
     def share(self):
         type(self).shared += 1
+        return self.shared
 
     @rayrdma.read
     def get(self):
@@ -205,6 +207,36 @@ def test_a_follower_waits_for_its_digest_only_before_it_leads(monkeypatch, diver
         rayrdma.accept_state(actor)
 
 
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("slow", [0, 1])
+def test_a_follower_that_is_still_comparing_lets_the_other_one_lead(monkeypatch, nodes, slow):
+    with SimulatedCluster(storage=False, nodes=nodes) as cluster:
+        actor = filled(cluster, {})
+        status = actor.status()
+        followers = [replica.pid for replica in status.replicas.values() if replica.pid != status.leader.pid]
+        slow_pid = followers.pop(slow)
+        is_ready = DeferredDigest.is_ready
+        with monkeypatch.context() as patch:
+            is_fast = property(lambda self: SOURCES["undeclared"]() != slow_pid and is_ready.fget(self))
+            patch.setattr(DeferredDigest, "is_ready", is_fast)
+            actor.count()
+            cluster.advance(2)
+            cluster.kill_leader(actor)
+            assert actor.get() == [1500]
+            assert [actor.status().leader.pid] == followers
+
+
+def test_only_the_leader_measures_a_costly_state_and_followers_adopt_its_size(monkeypatch):
+    with SimulatedCluster(storage=False) as cluster:
+        actor = filled(cluster, {})
+        pickles = spy(monkeypatch, deferred_digest, "dump_state")
+        actor.inflate()
+        cluster.advance(2)
+        sizes = {replica.incarnation.executor.measured_size("") for _, replica in cluster._replicas}
+        assert len(pickles) == len(sizes) == 1
+        assert sizes.pop() > 2_000_000
+
+
 @each_kind
 def test_a_deterministic_method_beside_a_set_is_not_blamed(options):
     with SimulatedCluster(storage=False) as cluster:
@@ -276,4 +308,4 @@ def test_a_change_of_a_class_attribute_is_reported_although_it_cannot_be_refused
     with SimulatedCluster(storage=False) as cluster:
         actor = filled(cluster, {})
         with pytest.warns(UserWarning, match=r"Table\.shared is a class attribute"):
-            actor.share()
+            assert [actor.share(), actor.share()] == [1, 2]  # an acknowledged call is not undone in part
