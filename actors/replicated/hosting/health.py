@@ -30,7 +30,7 @@ class HealthChecks:
     Args:
         fetch_status: returns the actor's current status.
         adjust_replicas: starts or removes replicas, given that status.
-        state_bytes: returns the size of the state in the manager's own replica; 0 if it has none.
+        state_bytes: returns the estimated size of the state in the manager's own replica; 0 if it has none.
     """
 
     def __init__(
@@ -94,7 +94,8 @@ def scale_replicas_to_state(actor: str, status: Status) -> None:
     hosts = {name: host for name, host in gateways_of(actor).items() if name != actor}
     if status.size > LARGE_STATE_BYTES and len(running) > LARGE_STATE_REPLICAS:
         *_, last = (name for name in hosts if name in running and not running[name].leads)
-        hosts[last].hold.remote(False)
+        # The status has an estimate, which also grows with calls that only overwrite values.
+        hosts[last].leave_if_larger.remote(LARGE_STATE_BYTES)
     elif status.size < LARGE_STATE_BYTES // 2:
         for name in sorted(hosts.keys() - status.replicas.keys()):
             hosts[name].hold.remote(True)

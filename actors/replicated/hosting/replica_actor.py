@@ -37,6 +37,8 @@ from rayrdma.version import FORMAT
 
 KILL_WAIT_S = 10.0
 """How long a Ray actor that has asked Ray to kill it waits for that."""
+MEASUREMENT_WAIT_S = 4.0
+"""How long `ReplicaHost.leave_if_larger` waits for a measurement. The manager's next health check repeats the call."""
 M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3
 MMAP_THRESHOLD_BYTES, TRIM_THRESHOLD_BYTES = 8 << 20, 32 << 20
 """The size from which glibc returns an allocation to the OS as soon as it is freed, and the free space that it keeps.
@@ -113,6 +115,16 @@ class ReplicaHost(Gateway):
                 release_free_heap()
             else:
                 self._start_if_wanted()
+
+    @ray_method(concurrency_group=CALLS_GROUP)  # type: ignore[untyped-decorator]
+    def leave_if_larger(self, size: int) -> None:
+        """Remove the replica if a measurement confirms that its state has more than ``size`` bytes."""
+        if self._is_measured_above(size):
+            self.hold(False)
+
+    def _is_measured_above(self, size: int) -> bool:
+        replica = self._replica  # no such reference may be left when `hold` releases the replica's memory
+        return replica is not None and replica.reporter.is_measured_above(size, MEASUREMENT_WAIT_S)
 
 
 def _fetch_spec(name: str) -> ActorSpec:

@@ -98,7 +98,7 @@ class LocalReplica:
 
     @property
     def size(self) -> int:
-        """The size of the state in bytes, as last measured."""
+        """The estimated size of the state in bytes."""
         return self._supervisor.incarnation.replica.state.sessions.size
 
     @property

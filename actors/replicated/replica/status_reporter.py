@@ -84,7 +84,7 @@ class StatusReporter:
             finally:
                 supervisor.lock.release()
             if (pending := self._pending) is not None:
-                self._collect(pending)
+                self._collect(pending, pending.began + BACKGROUND_WAIT_S)
         # If slots were applied meanwhile, or none ever was, the replica is only catching up. Otherwise a slow method
         # holds the lock.
         elif state.applied == applied > 0:
@@ -122,6 +122,25 @@ class StatusReporter:
             copied_bytes=incarnation.executor.copied_bytes.copy(),
             version=version,
         )
+
+    def is_measured_above(self, size: int, timeout_s: float) -> bool:
+        """Return whether a measurement shows a state of more than ``size`` bytes. Measure again if the last does not.
+
+        The result is False if that takes longer than ``timeout_s``. A later request then collects the measurement.
+        """
+        supervisor, deadline = self._supervisor, monotonic() + timeout_s
+        incarnation = supervisor.incarnation
+        sessions = incarnation.replica.state.sessions
+        if sessions.last_measured_size <= size and supervisor.lock.acquire(timeout=timeout_s):
+            try:
+                if incarnation.running and self._pending is None:
+                    self._next_measurement = 0.0
+                    self._measure(sessions, incarnation.machine, "")
+            finally:
+                supervisor.lock.release()
+            if (pending := self._pending) is not None:
+                self._collect(pending, deadline)
+        return sessions.last_measured_size > size
 
     def stuck_work(self) -> list[Failure]:
         """Return one failure if this replica leads and its work is stuck; otherwise none."""
@@ -164,8 +183,8 @@ class StatusReporter:
                 self._may_fork = True
             self._next_measurement = monotonic() + MEASUREMENT_PAUSE_FACTOR * (monotonic() - now)
 
-    def _collect(self, pending: _Measurement) -> None:
-        while (length := pending.call.poll()) is None and monotonic() < pending.began + BACKGROUND_WAIT_S:
+    def _collect(self, pending: _Measurement, deadline: float) -> None:
+        while (length := pending.call.poll()) is None and monotonic() < deadline:
             time.sleep(BACKGROUND_POLL_S)
         if length is None or not self._supervisor.lock.acquire(timeout=SLOW_METHOD_S):
             return

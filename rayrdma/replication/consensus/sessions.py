@@ -518,7 +518,14 @@ class Sessions:
         """Record the size that the state had at a `size_mark`, unless it has been measured since."""
         measurements, estimate = mark
         if measurements == self._measurements:
-            self.record_size(size + max(0, self.size - estimate))
+            growth_bytes = max(0, self.size - estimate)
+            self.record_size(size)
+            self.size += growth_bytes
+
+    @property
+    def last_measured_size(self) -> int:
+        """The size at the last measurement. Unlike `size`, it does not grow with calls that only overwrite values."""
+        return self._measured_size
 
     def restore(self, data: bytes) -> None:
         """Replace the sessions and the state machine's state with those in a snapshot."""

@@ -123,6 +123,10 @@ class PoolExecutor(Executor):
         self.size = pool.size
         return result
 
+    @property
+    def last_measured_size(self) -> int:
+        return self.size  # a pool adds up the sizes of its members' pickles
+
     def prefers_background_copy(self, min_bytes: int) -> bool:
         return (self.copies_in_background and self.size >= min_bytes) or super().prefers_background_copy(min_bytes)
 

@@ -330,16 +330,17 @@ SMALL, LARGE = 1 << 20, 1 << 27
     ("sizes", "told"),
     [
         ([SMALL, SMALL, SMALL], {}),
-        ([LARGE, LARGE, LARGE], {"tally/replica-2": False}),
+        ([LARGE, LARGE, LARGE], {"tally/replica-2": health.LARGE_STATE_BYTES}),
         ([LARGE, LARGE, None], {}),
         ([SMALL, SMALL, None], {"tally/replica-2": True}),
     ],
 )
 def test_two_replicas_hold_a_large_state(
-    sizes: list[int | None], told: dict[str, bool], monkeypatch: pytest.MonkeyPatch
+    sizes: list[int | None], told: dict[str, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     names, asked = ["tally", "tally/replica-1", "tally/replica-2"], {}
-    hosts = {name: SimpleNamespace(hold=SimpleNamespace(remote=partial(asked.__setitem__, name))) for name in names}
+    methods = {name: SimpleNamespace(remote=partial(asked.__setitem__, name)) for name in names}
+    hosts = {name: SimpleNamespace(hold=method, leave_if_larger=method) for name, method in methods.items()}
     replicas = {
         name: ReplicaStatus(0, 1, name == "tally", 9, 0.0, (), "", size, 1)
         for name, size in zip(names, sizes, strict=True)
