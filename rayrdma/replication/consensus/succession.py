@@ -20,6 +20,8 @@ POLL_INTERVAL_MS = 200.0
 """How often a long wait checks whether the other replica's snapshot has come."""
 LEADER_WAIT_FACTOR = 2
 """How much longer the leader waits before a takeover, because its work on snapshots delays all callers."""
+UNMEASURED_BYTES = 64 << 20
+"""A follower trusts its estimate of the size up to twice its last measurement, plus this much."""
 
 
 async def wait_for_other_snapshot(state: ReplicaState, is_leader: bool) -> bool:
@@ -36,6 +38,8 @@ async def wait_for_other_snapshot(state: ReplicaState, is_leader: bool) -> bool:
         return state.snapshots.covered(memories) != covered
 
     size, min_bytes = sessions.size, RENEWAL_SIZE_FACTOR * state.shape.large_bytes
+    if not is_leader:  # a leader is rarely measured, and a needless copy would stop its calls
+        size = min(size, 2 * sessions.last_measured_size + UNMEASURED_BYTES)
     size = min_bytes if size < min_bytes and sessions.is_slow_to_copy() else size
     wait_ms = (1 if is_leader else (4 + process.id % 4) / 8) * size / COPY_BYTES_PER_MS
     if sessions.copies_in_background and size >= min_bytes:
@@ -44,13 +48,17 @@ async def wait_for_other_snapshot(state: ReplicaState, is_leader: bool) -> bool:
             await state.advanced.next()
             if has_come():
                 return True
-        early_ms = MIN_TAKEOVER_WAIT_MS + sessions.size / TAKEOVER_BYTES_PER_MS if covered else FIRST_SNAPSHOT_WAIT_MS
+        early_ms = MIN_TAKEOVER_WAIT_MS + size / TAKEOVER_BYTES_PER_MS if covered else FIRST_SNAPSHOT_WAIT_MS
         early_ms = min(wait_ms, early_ms * (LEADER_WAIT_FACTOR if is_leader else (1 + process.id % 3) / 2))
         await process.sleep(early_ms)
         if has_come():
             return True
         if state.may_bridge or (not state.snapshots.is_taker and await take_over(state, wait_ms)):
             return False
+        # Large calls outgrow a snapshot within one ring, so a takeover fails. They also inflate the estimate, if they
+        # overwrite values. A state that is quick to copy is not worth a wait for a replica that may be gone.
+        if not sessions.prefers_background_copy(min_bytes):
+            return has_come()
         wait_ms -= early_ms
     while wait_ms > POLL_INTERVAL_MS:
         await process.sleep(POLL_INTERVAL_MS)
