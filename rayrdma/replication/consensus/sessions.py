@@ -388,6 +388,10 @@ class Sessions:
         """Return whether a snapshot is enough work for the background, whatever its size. The result may lag."""
         return False
 
+    def is_quick_to_copy(self, max_bytes: int) -> bool:
+        """Return whether a snapshot is measured to be less work now than this size of built-in values."""
+        return False
+
     def prefers_background_copy(self, min_bytes: int) -> bool:
         """Return whether `in_background` is available, and the state really has this size or `is_slow_to_copy`."""
         return False

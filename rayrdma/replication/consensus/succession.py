@@ -7,7 +7,7 @@ blobs in its own region, which is much faster than serializing many objects, and
 from __future__ import annotations
 
 from rayrdma.replication.consensus.entries import NOTES
-from rayrdma.replication.consensus.snapshots import RENEWAL_SIZE_FACTOR
+from rayrdma.replication.consensus.snapshots import RENEWAL_SIZE_FACTOR, SLOW_COPY_BYTES
 from rayrdma.replication.consensus.state import ReplicaState
 
 COPY_BYTES_PER_MS = 50_000
@@ -57,7 +57,7 @@ async def wait_for_other_snapshot(state: ReplicaState, is_leader: bool) -> bool:
             return False
         # Large calls outgrow a snapshot within one ring, so a takeover fails. They also inflate the estimate, if they
         # overwrite values. A state that is quick to copy is not worth a wait for a replica that may be gone.
-        if not sessions.prefers_background_copy(min_bytes):
+        if sessions.is_quick_to_copy(SLOW_COPY_BYTES):
             return has_come()
         wait_ms -= early_ms
     while wait_ms > POLL_INTERVAL_MS:

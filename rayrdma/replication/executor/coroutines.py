@@ -122,6 +122,9 @@ class CoroutineExecutor(StandAloneExecutor):
     def _has_costly_snapshot(self) -> bool:
         return self.machine.is_slow_to_check() or super()._has_costly_snapshot()
 
+    def is_quick_to_copy(self, max_bytes: int) -> bool:
+        return not self.machine.is_slow_to_check() and super().is_quick_to_copy(max_bytes)
+
     def _measure_cheapness(self) -> bool:
         return super()._measure_cheapness() and not self.machine.is_slow_to_check()
 

@@ -64,7 +64,12 @@ from rayrdma.replication.serde.state import is_smaller
 from rayrdma.replication.serde.values import dump, load
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine
-from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES, copy_cost, is_slow_to_pickle
+from rayrdma.replication.state_machine.background_copy import (
+    INSTANCE_COST_BYTES,
+    MIN_BACKGROUND_BYTES,
+    copy_cost,
+    is_slow_to_pickle,
+)
 from rayrdma.replication.state_machine.dry_run import pack_refusal
 from rayrdma.replication.state_machine.methods import by_state_methods, is_marked_read_only
 from rayrdma.replication.state_machine.outbox import Outbox
@@ -308,6 +313,11 @@ class StandAloneExecutor(Executor):
 
     def _is_worth_a_fork(self) -> bool:
         return super()._is_worth_a_fork() and is_slow_to_pickle(self.machine.value)  # arrays are only hashed
+
+    def is_quick_to_copy(self, max_bytes: int) -> bool:
+        max_bytes -= INSTANCE_COST_BYTES * self.machine.outbox.pending_count + self._retained_bytes()
+        with self.working("a snapshot"):
+            return max_bytes > 0 and not is_slow_to_pickle(self.machine.value, max_bytes)
 
     def prefers_background_copy(self, min_bytes: int) -> bool:
         if super().prefers_background_copy(min_bytes):

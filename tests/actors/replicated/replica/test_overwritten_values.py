@@ -55,6 +55,7 @@ def test_the_estimate_does_not_prolong_the_wait_for_a_lost_writer_of_snapshots(m
     monkeypatch.setattr(leader, "MAX_RING_BLOB_BYTES", 16 * MB)
     monkeypatch.setattr(state, "DRAFT_SPARE_BYTES", MB)  # a ring of calls exceeds this, so no takeover is possible
     monkeypatch.setattr(succession, "UNMEASURED_BYTES", MB)
+    monkeypatch.setattr(succession, "SLOW_COPY_BYTES", 2 * MB)
     with SimulatedCluster(storage=False) as cluster:
         buffer = rayrdma.replicated(replicas=3 if ballast_bytes else 2)(Buffer).remote(ballast_bytes)
         longest_write(cluster, buffer, 150)
