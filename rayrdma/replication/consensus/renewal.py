@@ -30,6 +30,8 @@ may hang on a lock that another thread held at the fork.
 """
 REST_FACTOR = 20
 """For this multiple of a draft's duration, a lack of chunks causes no other. A new replica replays the calls since."""
+MERGE_ATTEMPTS = 3
+"""A merge fails if the snapshot is extended meanwhile, which can happen in a few consecutive slots."""
 
 Start = tuple[Draft, tuple[int, int], BackgroundCall | None]
 """A new draft, the size mark of its state, and the call that serializes that state."""
@@ -74,11 +76,14 @@ async def renew_snapshots(state: ReplicaState) -> None:
 async def _free_chunks(state: ReplicaState) -> None:
     """Try to merge the batches of this replica's snapshot. If that fails, its renewal remains due."""
     snapshots = state.snapshots
-    required_slot = snapshots.slot + 2  # `Snapshots.take_over` needs one to identify its snapshot, and one for a draft
-    while state.applied < required_slot:
-        await state.advanced.next()
-    if snapshots.lacks_only_chunks and snapshots.polled_memory in state.sessions.memories.memories:
-        await take_over(state, MAX_BLOCKED_MS)
+    for _ in range(MERGE_ATTEMPTS):
+        slot = snapshots.slot
+        while state.applied < slot + 2:  # `Snapshots.take_over` needs one to identify its snapshot, and one for a draft
+            await state.advanced.next()
+        if not (snapshots.lacks_only_chunks and snapshots.polled_memory in state.sessions.memories.memories):
+            return
+        if await take_over(state, MAX_BLOCKED_MS) or snapshots.slot == slot:
+            return
 
 
 async def _write_draft(state: ReplicaState, draft: Draft, call: BackgroundCall | None) -> int:
