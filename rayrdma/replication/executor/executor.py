@@ -286,8 +286,8 @@ class Executor(Auditor):
         info.count_call()
         attempt = Attempt(info, actors, command, by_state)
         if attempt.is_due and info.method != TRANSACTION:  # a transaction is checked when it commits
-            # A state rarely becomes cheap again, so only first calls and audits spend time on finding that out.
-            may_be_cheap = info.calls == 1 or actors[0] not in self._costly
+            # Below 1 MB, the audit that follows any call finds out whether a costly state has become cheap again.
+            may_be_cheap = info.calls == 1 or actors[0] not in self._costly or self._was_large(actors[0])
             # A call by state is pickled anyway.
             is_required = by_state or info.was_rolled_back
             attempt.is_sampled = is_required or (may_be_cheap and self._measure_is_cheap(actors[0]))
