@@ -107,7 +107,8 @@ def is_checking(leader: ReplicaSupervisor) -> bool:
     # Measuring a stand-alone actor runs the user's code, which only its own process may do. Use the estimate instead.
     if not leader.spec.is_pool and executor.size >= COSTLY_CHECK_BYTES:
         return False
-    return executor._deferred_digest is not None or any(_awaits_audit(executor, actor) for actor in executor._unaudited)
+    is_digesting = executor._deferred_digest is not None or executor._comparison is not None
+    return is_digesting or any(_awaits_audit(executor, actor) for actor in executor._unaudited)
 
 
 def _awaits_audit(executor: Executor, actor: str) -> bool:
@@ -131,7 +132,10 @@ def _digests(replica: ReplicaSupervisor) -> Iterator[tuple[str, int]]:
 
     def is_settled(actor: str) -> bool:
         is_unaudited = replica.is_leader and _awaits_audit(executor, actor)
-        return not (is_unaudited or executor._is_digesting(actor) or actor in executor.verifier.differences)
+        is_comparing = executor._comparison is not None and executor._comparison.own.actor == actor
+        return not (
+            is_unaudited or is_comparing or executor._is_digesting(actor) or actor in executor.verifier.differences
+        )
 
     if incarnation.replica.state.uncommitted is not None:
         return

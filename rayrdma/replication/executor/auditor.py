@@ -161,7 +161,9 @@ class Auditor(TryingFollower):
         return None if fork is None else fork(function, BACKGROUND_TIMEOUT_S + self.size / BACKGROUND_BYTES_PER_S)
 
     def begin_term(self) -> None:
-        self._compare_deferred_digest(waits=True)  # a leader must not serve a state that the log shows to be wrong
+        if self._comparison is not None:  # a leader must not serve a state that the log shows to be wrong
+            with self.working("an audit"):
+                self._compare_deferred_digest(waits=True)
         self._has_verifier = False
         self._may_vary = set()
 
@@ -256,8 +258,7 @@ class Auditor(TryingFollower):
 
     def _publish_state(self, actors: Actors) -> bytes:
         """Return the state that is to replace the followers' states of some actors; empty if it cannot be copied."""
-        if any(map(self._is_digesting, actors)):
-            self._deferred_digest = None
+        self._drop_digests(actors)
         return self._log_state(actors)
 
     def _record_findings(self, findings: Sequence[Finding]) -> tuple[Finding, ...]:
@@ -324,7 +325,8 @@ class Auditor(TryingFollower):
         deferred = self._deferred_digest
         if deferred is None or not deferred.is_ready:
             return None
-        digest = self._take_deferred_digest()
+        self._deferred_digest = None
+        digest = self._result_of(deferred)
         if not digest:  # the fork has failed, so the audit is due again
             self._unaudited[actor] = COMMANDS_PER_LARGE_AUDIT
             return None

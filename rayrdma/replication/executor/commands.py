@@ -191,7 +191,7 @@ def still_uncopyable(cls: type, method: str, error: UsageError) -> StateNotCopya
 def watch_class(cls: type, info: MethodInfo, can_roll_back: bool) -> Callable[[], None]:
     """Return a function that warns if a global has changed since, and raises UsageError if a class attribute has.
 
-    That attribute is reset only if the call can be rolled back. Otherwise followers replay the change, and keep it.
+    That attribute is reset only if the call has a savepoint. Otherwise followers replay the change, and keep it.
     """
     attributes = copy_class_attributes(cls)
     global_values = read_globals(cls)

@@ -7,6 +7,8 @@ waited, the ring would fill up. It waits only before it leads, so that no leader
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from rayrdma.replication.consensus.entries import Outcome
 from rayrdma.replication.consensus.interface import BackgroundCall
 from rayrdma.replication.serde.values import dump_state
@@ -38,7 +40,6 @@ class DeferredDigest:
         difference: what this replica had not reproduced of the actor when the digest began.
         size_mark: the sessions' `size_mark` at that time.
     Attributes:
-        expected: the outcome with the leader's result, and its slot, once this replica has applied that.
         work_ns: the assumed duration of the background call, once `result` has returned.
         size: the size that the background call has measured, once `result` has returned; 0 if there is none.
     """
@@ -54,7 +55,6 @@ class DeferredDigest:
         self.actor = actor
         self.difference = difference
         self.size_mark = size_mark
-        self.expected: tuple[Outcome, int] | None = None
         self.work_ns = self.size = 0
 
     @property
@@ -72,3 +72,11 @@ class DeferredDigest:
             return 0
         digest, self.work_ns, self.size = map(int, output.split())
         return digest
+
+
+class Comparison(NamedTuple):
+    """A digest of this replica, and the leader's result with which it has yet to be compared."""
+
+    own: DeferredDigest
+    expected: Outcome
+    slot: int

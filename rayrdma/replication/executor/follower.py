@@ -28,7 +28,7 @@ from rayrdma.replication.consensus.formats import FORMAT_WITH_CALLS, FORMAT_WITH
 from rayrdma.replication.consensus.interface import BackgroundCall, Call, Moment
 from rayrdma.replication.consensus.sessions import Sessions
 from rayrdma.replication.executor.commands import Actors, MethodInfo
-from rayrdma.replication.executor.deferred_digest import DeferredDigest
+from rayrdma.replication.executor.deferred_digest import Comparison, DeferredDigest
 from rayrdma.replication.executor.follower_trials import FailedTrial, FollowerTrials
 from rayrdma.replication.serde.array_digests import old_array_digests
 from rayrdma.replication.serde.calls import pack_exception
@@ -99,6 +99,7 @@ class Follower(Sessions, ABC):
         self._awaited_slot = 0  # the last slot whose result the leader holds back until a follower has verified it
         self._unchecked: set[str] = set()  # the actors with such slots that this replica could not execute
         self._deferred_digest: DeferredDigest | None = None
+        self._comparison: Comparison | None = None  # it outlasts the next digest, whose result may never be logged
         self._background_digest_failed = False  # if so, the next digest is computed in this process
 
     @abstractmethod
@@ -283,14 +284,8 @@ class Follower(Sessions, ABC):
             digest = partial(self.state_digest, (actor,), True)
             if request.wants == DIGEST_RESULT:
                 if (deferred := self._deferred_digest) is not None and deferred.actor == actor:
-                    deferred.expected = stored, slot
-                    if stored.audited_size:
-                        self.adopt_size(deferred.size_mark, stored.audited_size)
-                    # With a difference that only this digest can clear, this replica could not lead anyway.
-                    self._compare_deferred_digest(waits=deferred.difference is not None)
+                    self._begin_comparison(Comparison(deferred, stored, slot))
             elif stored.digest_follows:
-                if not self._is_digesting(actor):  # otherwise the new digest covers the same calls
-                    self._compare_deferred_digest(waits=True)
                 if self.is_deferred(actor):
                     self._deferred_digest = None
                 elif not self._begin_background_digest(actor, measures_size=False):
@@ -301,19 +296,39 @@ class Follower(Sessions, ABC):
                 self.verifier.check_digest(actor, stored, digest, slot)
         return b""
 
+    def _begin_comparison(self, comparison: Comparison) -> None:
+        own = comparison.own
+        # A later digest of the same actor covers the same calls.
+        if self._comparison is not None and self._comparison.own.actor != own.actor:
+            self._compare_deferred_digest(waits=True)
+        self._comparison = comparison
+        self._deferred_digest = None
+        if comparison.expected.audited_size:
+            self.adopt_size(own.size_mark, comparison.expected.audited_size)
+        # With a difference that only this digest can clear, this replica could not lead anyway.
+        self._compare_deferred_digest(waits=own.difference is not None)
+
     def _compare_deferred_digest(self, waits: bool = False) -> None:
-        """Compare this replica's deferred digest with the one in the log, if both are there."""
-        deferred = self._deferred_digest
-        if deferred is None or deferred.expected is None or not (waits or deferred.is_ready):
+        """Finish the pending comparison, if this replica's digest is ready or it ``waits`` for that."""
+        if self._comparison is None or not (waits or self._comparison.own.is_ready):
             return
-        stored, slot = deferred.expected
-        if (own := self._take_deferred_digest()) and own != stored.state:
+        deferred, stored, slot = self._comparison
+        own = self._result_of(deferred)
+        self._comparison = None
+        if own and own != stored.state:
             self.verifier.check_digest(deferred.actor, stored, lambda: own, slot)
         elif own and deferred.difference is not None:
             self.verifier.confirm_varying(deferred.actor, deferred.difference)
 
     def _is_digesting(self, actor: str) -> bool:
         return self._deferred_digest is not None and self._deferred_digest.actor == actor
+
+    def _drop_digests(self, actors: Actors) -> None:
+        """Give up the digests of some actors, whose state has been replaced or removed."""
+        if any(map(self._is_digesting, actors)):
+            self._deferred_digest = None
+        if self._comparison is not None and self._comparison.own.actor in actors:
+            self._comparison = None
 
     def _begin_background_digest(self, actor: str, measures_size: bool) -> bool:
         """Start a digest of an actor in the background. Return False if it must be computed here."""
@@ -324,12 +339,8 @@ class Follower(Sessions, ABC):
             self._deferred_digest = DeferredDigest(call, actor, self.verifier.differences.get(actor), self.size_mark())
         return call is not None
 
-    def _take_deferred_digest(self) -> int:
-        """Wait for this replica's deferred digest and return it; 0 if there is none, or if it has failed."""
-        deferred = self._deferred_digest
-        self._deferred_digest = None
-        if deferred is None:
-            return 0
+    def _result_of(self, deferred: DeferredDigest) -> int:
+        """Wait for a digest of this replica and return it; 0 if it has failed."""
         self._background_digest_failed = not (digest := deferred.result())
         if deferred.size:
             self.adopt_size(deferred.size_mark, deferred.size)
@@ -346,8 +357,7 @@ class Follower(Sessions, ABC):
 
     def on_state_replaced(self, actors: Actors) -> None:
         """Forget what was known about the earlier state of some actors, which now have a state from the log."""
-        if any(map(self._is_digesting, actors)):
-            self._deferred_digest = None
+        self._drop_digests(actors)
         self._on_state_logged(actors)
         self._unchecked.difference_update(actors)
 
@@ -383,8 +393,7 @@ class Follower(Sessions, ABC):
 
     @property
     def may_have_diverged(self) -> bool:
-        deferred = self._deferred_digest
-        return bool(self.verifier.differences) or (deferred is not None and deferred.expected is not None)
+        return bool(self.verifier.differences) or self._comparison is not None
 
     def report(self, previous: Report) -> Report | None:
         """Return what the leader must learn from this replica, given its last report that had no differences."""
@@ -414,7 +423,7 @@ class Follower(Sessions, ABC):
         self.verifier = Verifier()
         self.unverified = {}
         self._unchecked = set()
-        self._deferred_digest = None
+        self._deferred_digest = self._comparison = None
         self.clock_ns, self.findings, self.verifier.differences, varying = _decode(data) if data else (0, {}, {}, [])
         self.verifier.varying = {names: None for names in varying if names != HAVE_DIGESTS}
         self.verifier.exempt = set() if HAVE_DIGESTS in varying else {*varying}

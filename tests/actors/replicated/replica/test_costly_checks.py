@@ -52,6 +52,12 @@ class Table:
     def inflate(self):
         self.ballast = bytes(2_000_000)
 
+    def clear(self):
+        self.rows, self.ballast = [], b""
+
+    def keep(self, spoils):
+        self.kept = [(number for number in range(3))] if spoils else []
+
     def vary(self):
         return SOURCES["undeclared"]()
 
@@ -309,3 +315,38 @@ def test_a_change_of_a_class_attribute_is_reported_although_it_cannot_be_refused
         actor = filled(cluster, {})
         with pytest.warns(UserWarning, match=r"Table\.shared is a class attribute"):
             assert [actor.share(), actor.share()] == [1, 2]  # an acknowledged call is not undone in part
+
+
+@each_kind
+@pytest.mark.parametrize("kilobytes", [0, 2000])
+def test_a_state_that_has_shrunk_is_checked_again(options, kilobytes):
+    with SimulatedCluster(storage=False) as cluster:
+        actor = filled(cluster, options)
+        for _ in range(2):
+            actor.clear()
+        actor.keep(False)
+        actor.fill(1500, kilobytes)
+        cluster.advance(60)
+        actor.clear()
+        cluster.advance(60)
+        with pytest.raises(UsageError, match="pickle"):
+            actor.keep(True)
+
+
+def test_a_comparison_outlasts_an_audit_whose_result_is_never_logged(monkeypatch):
+    with SimulatedCluster(storage=False) as cluster:
+        actor = filled(cluster, {})
+        ready_pids = [actor.status().leader.pid]
+        is_ready = DeferredDigest.is_ready
+        with monkeypatch.context() as patch:
+            is_early = property(lambda self: SOURCES["undeclared"]() in ready_pids and is_ready.fget(self))
+            patch.setattr(DeferredDigest, "is_ready", is_early)
+            actor.stamp()
+            cluster.advance(2)
+            ready_pids.clear()
+            actor.count()
+            cluster.advance(2)
+            cluster.kill_leader(actor)
+            with pytest.raises(rayrdma.StateDiverged):
+                actor.get()
+        rayrdma.accept_state(actor)

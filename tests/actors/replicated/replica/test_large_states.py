@@ -460,9 +460,7 @@ def test_a_hung_child_does_not_block_the_ring_for_long(monkeypatch):
 
 @pytest.mark.slow
 def test_a_replica_that_ignores_background_digests_is_caught(monkeypatch):
-    monkeypatch.setattr(
-        Follower, "_take_deferred_digest", lambda follower: setattr(follower, "_deferred_digest", None) or 1
-    )
+    monkeypatch.setattr(Follower, "_result_of", lambda follower, deferred: 1)
     with pytest.raises((AssertionError, rayrdma.UsageError), match=r"== 1|different states"):
         test_a_digest_finds_a_divergence_that_no_result_shows(monkeypatch, None)
 
