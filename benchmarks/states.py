@@ -159,7 +159,8 @@ def memory_bytes(pids, directories):
     """Return the private memory of some processes, plus the files in some directories. Hard links count once."""
     files = {}
     for directory in directories:
-        for path in directory.rglob("*"):
+        # Unlike rglob, walk skips a directory that a replica has just removed.
+        for path in (Path(parent, name) for parent, _, names in os.walk(directory) for name in names):
             with suppress(FileNotFoundError):
                 status = path.stat()
                 files[status.st_ino] = 512 * status.st_blocks
