@@ -14,7 +14,7 @@ from rayrdma.actors.replicated.caller.sessions.tunnel_caller import TunnelCaller
 from rayrdma.actors.replicated.node.dialing import Connection, Dialer, LocalDialer
 from rayrdma.actors.replicated.node.markers import is_executing
 from rayrdma.replication.client.failover import Failover, Request
-from rayrdma.replication.consensus.serving import Redirect, Response
+from rayrdma.replication.consensus.serving import ReadCall, Redirect, Response
 from rayrdma.steady_clock import monotonic
 from rayrdma.transports.message_stream import Message, decode_message
 from rayrdma.transports.tcp import TcpCaller
@@ -54,13 +54,13 @@ class Connections:
         Raises:
             EnvironmentProblem: as in `switch`.
         """
-        if not (self._is_leader_busy() and self.failover.extend(request, monotonic())):
+        if not (self._is_leader_busy(request) and self.failover.extend(request, monotonic())):
             return False
         if self.failover.is_replica_check_due(monotonic()):
             self._check_available(with_replicas=True)
         return True
 
-    def _is_leader_busy(self) -> bool:
+    def _is_leader_busy(self, request: Request) -> bool:
         """Return whether the current replica is known to lead and to run, so that no other would respond sooner."""
         dialer, replica = self._dialer, self.failover.replica
         # On several nodes, a frozen leader may be the only process that could record its successor on this node.
@@ -69,7 +69,8 @@ class Connections:
         pid = self.open[replica][0]
         if not (pid and is_process_running(pid) and dialer.directory.membership.presumed_leader() == replica):
             return False
-        return not is_executing(dialer.directory.path, pid)  # a follower can serve reads during a long command
+        # A follower can serve a read during a long command. It could only redirect any other request, and may be slow.
+        return type(request) is not ReadCall or not is_executing(dialer.directory.path, pid)
 
     def on_no_reply(self, request: Request, timed_out: bool) -> None:
         """End an attempt that got no reply, and close its connection unless the replica is remote and may be slow."""

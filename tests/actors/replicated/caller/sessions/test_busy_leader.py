@@ -9,6 +9,7 @@ import pytest
 from ray.exceptions import GetTimeoutError
 
 import rayrdma
+from rayrdma.actors.replicated.caller.sessions.connections import Connections
 from rayrdma.replication.client import failover
 from rayrdma.replication.executor.stand_alone import StandAloneExecutor
 
@@ -105,11 +106,20 @@ def test_a_follower_serves_a_read_during_a_long_write(index):
         assert seconds_of(index.search, 0) < 0.5
 
 
+def test_a_write_stays_with_a_leader_that_executes(index, monkeypatch):
+    """A follower could only redirect it, and one that is catching up takes long to do that."""
+    switches, switch = [], Connections.switch
+    monkeypatch.setattr(Connections, "switch", lambda *args: switches.append(args) or switch(*args))
+    assert index.add(1) == 2
+    assert not switches
+
+
+@pytest.mark.parametrize("method", ["search", "add"])
 @pytest.mark.parametrize("fault", ["pause", "kill"])
-def test_a_waiting_read_leaves_a_leader_that_fails(index, world, fault):
+def test_a_waiting_call_leaves_a_leader_that_fails(index, world, fault, method):
     leader = world.kernel.processes[index.status().leader.pid]
     with ThreadPoolExecutor(1) as threads:
-        search = threads.submit(seconds_of, index.search, 1)
+        call = threads.submit(seconds_of, getattr(index, method), 1)
         time.sleep(0.9)
         getattr(world.kernel, fault)(leader)
-        assert search.result() < 5 < failover.MAX_BUSY_WAIT_S
+        assert call.result() < 5 < failover.MAX_BUSY_WAIT_S
