@@ -23,6 +23,7 @@ from .mixed_consensus import MixedConsensus
 from .mm_broadcast import MMBroadcast
 from .mm_paxos import MMPaxos, MMPaxosOptimal
 from .mm_paxos_linear import MMPaxosLinear
+from .mm_robust_paxos import MMRobustPaxos
 from .naive import NAIVE
 from .paxos import Paxos, PaxosTwoPhase
 from .pbft import PBFT
@@ -55,6 +56,7 @@ PROTOCOLS: dict[str, type[Protocol]] = {
         MMPaxosOptimal,
         MMPaxosLinear,
         MMBroadcast,
+        MMRobustPaxos,
     )
 }
 

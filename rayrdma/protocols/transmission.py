@@ -13,6 +13,7 @@ never arrives, nothing more is accepted from the process that claimed it.
 
 from __future__ import annotations
 
+import typing
 from collections import deque
 from collections.abc import Callable
 from functools import reduce
@@ -45,6 +46,18 @@ def transmission_of(protocol: type[Protocol], input: Any) -> Any:
     """Return the `Transmission` type for processes that run ``protocol`` with inputs of type ``input``."""
     transmission: Any = Transmission
     return transmission[reduce(or_, protocol.messages), input]
+
+
+class Links(typing.Protocol):
+    """One process's endpoint of a broadcast with the interface and the invariants I1 to I5 of `Certified`."""
+
+    def __init__(self, process: Process, deliver: Callable[[int, int, Any], None]) -> None: ...
+
+    def broadcast(self, content: Any) -> None:
+        """Broadcast ``content`` as this process's next message."""
+
+    async def serve(self) -> None:
+        """Deliver messages forever."""
 
 
 class Peer:
@@ -148,7 +161,7 @@ class Transmitter:
         decided: whether the protocol has decided at this process.
     """
 
-    broadcast: ClassVar[type[Certified]] = Certified
+    broadcast: ClassVar[type[Links]] = Certified
     follower: ClassVar[type[Peer]] = Peer
 
     def __init__(
@@ -198,8 +211,11 @@ class Transmitter:
         self._record_event(Elapsed(timer))
 
     def _on_delivery(self, origin: int, number: int, transmission: Transmission[Any, Any]) -> None:
-        """Queue a delivered transmission, then verify every queued transmission that can now be verified."""
         self.peers[origin].waiting.append(transmission)
+        self._verify_waiting()
+
+    def _verify_waiting(self) -> None:
+        """Verify every queued transmission that can now be verified."""
         judged = True
         while judged:
             judged = any(self._verify_next(peer) for peer in self.peers)

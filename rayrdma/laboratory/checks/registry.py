@@ -19,6 +19,7 @@ from rayrdma.protocols.fast_paxos import FastPaxos
 from rayrdma.protocols.mixed_consensus import MixedConsensus
 from rayrdma.protocols.mm_paxos import MMPaxos
 from rayrdma.protocols.mm_paxos_linear import MMPaxosLinear
+from rayrdma.protocols.mm_robust_paxos import MMRobustPaxos
 from rayrdma.protocols.omega import Omega
 from rayrdma.protocols.paxos import PaxosTwoPhase
 from rayrdma.protocols.preferential_paxos import PreferentialPaxos
@@ -34,6 +35,7 @@ from .disk_paxos import DISK_PAXOS
 from .fast_paxos import FAST_PAXOS
 from .mixed import MIXED_CONSENSUS
 from .mm_paxos import MM_PAXOS, MM_PAXOS_LINEAR
+from .mm_robust_paxos import MM_ROBUST_PAXOS
 from .model import MODEL, delays
 from .observation import Check, Observation, Violation
 from .omega import OMEGA
@@ -63,6 +65,7 @@ INVARIANTS: tuple[tuple[type[Protocol], tuple[Check, ...]], ...] = (
     (RobustBackup, (*BROADCAST, *ROBUST_BACKUP)),
     (PreferentialPaxos, (*BROADCAST, *ROBUST_BACKUP, *PREFERENTIAL_PAXOS)),
     (FastAndRobust, (*CHEAP_QUORUM, *BROADCAST, *ROBUST_BACKUP, *FAST_AND_ROBUST)),
+    (MMRobustPaxos, MM_ROBUST_PAXOS),
     (Omega, OMEGA),
     (ReplicatedLog, REPLICATED_LOG),
 )

@@ -49,6 +49,7 @@ MUTANTS: tuple[Mutant, ...] = (
     *load_mutants(PROTOCOLS["robust-backup-paxos"], broadcast, transmission),
     *load_mutants(PROTOCOLS["preferential-paxos"], broadcast, transmission, robust_backup),
     *load_mutants(PROTOCOLS["fast-and-robust"], broadcast, transmission, robust_backup, preferential_paxos),
+    *load_mutants(PROTOCOLS["mm-robust-paxos"], transmission),
     *load_mutants(ReplicatedLog, *LOG_MODULES),
     *load_mutants(MovingLog, *LOG_MODULES, replicated_log),
 )

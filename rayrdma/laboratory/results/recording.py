@@ -17,7 +17,8 @@ from rayrdma.laboratory.checks.locate import locate_violation
 from rayrdma.laboratory.checks.observation import Observation, cached_per_observation
 from rayrdma.laboratory.checks.registry import NOT_REACHED, Checked, name_of, run_checks
 from rayrdma.laboratory.costs import Costs
-from rayrdma.laboratory.faults.plan import Fault, Restart
+from rayrdma.laboratory.faults.plan import Crash, Fault, Restart
+from rayrdma.laboratory.faults.tolerance import has_graph_tolerance, tolerance_on, unmet_condition
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.laboratory.simulator.engine import Choices
 from rayrdma.laboratory.simulator.watchdog import Watchdog
@@ -250,9 +251,25 @@ def _costs_of(observation: Observation) -> tuple[Costs | None, Costs | None]:
     return (None, None) if observation._count_costs is None else observation._count_costs()
 
 
+def _graph_note(scenario: Scenario) -> str:
+    """Return which condition fails if more processes are Byzantine or may crash than the graph tolerates."""
+    protocol, graph = scenario.protocol, scenario.graph
+    if graph is None or not has_graph_tolerance(protocol):
+        return ""
+    crashing = {fault.process for fault in scenario.faults if isinstance(fault, Crash) and fault.memory is None}
+    faulty = len({*scenario.byzantine(), *crashing})
+    limit = tolerance_on(protocol, scenario.n, scenario.memories, graph).processes
+    if faulty <= limit:
+        return ""
+    promise = f"{protocol.name} promises nothing if more than {limit} of these {scenario.n} processes fail"
+    return f"{promise}: {unmet_condition(graph, faulty)}"
+
+
 def _guarantee_note(scenario: Scenario) -> str:
     if scenario.byzantine() and not scenario.protocol.byzantine:
         return f"{scenario.protocol.name} promises nothing if processes are Byzantine"
+    if note := _graph_note(scenario):
+        return note
     limit = (
         tolerated_failures(scenario.protocol, scenario.n, scenario.memories).processes if scenario.byzantine() else 0
     )

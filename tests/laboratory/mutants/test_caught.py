@@ -72,6 +72,10 @@ FROM = {
     "moving-log: the leader that moved the log goes on answering reads on the old set for a while": 81,
     "moving-log: a leader that learns of a new set from others goes on with its term on the old one": 39,
     "aligned-paxos: a higher minimum proposal is not heeded": 112,
+    "mm-robust-paxos: needs one attestation less than n - f": 105,
+    "mm-robust-paxos: does not replay the history of a message": 81,
+    "mm-robust-paxos: takes an unsigned copy for a conflict": 38,
+    "mm-robust-paxos: promises the ballot of a turn that has not begun": 13,
     "mm-paxos: answers are counted, not memories": 124,
     "mm-paxos: a promise reports one's own block alone": 156,
 }

@@ -12,6 +12,7 @@ import pytest
 
 from rayrdma.laboratory.checks.goals import goals_of
 from rayrdma.laboratory.faults.plan import Byzantine, ClockSkew, Crash, LostCompletion, Pause
+from rayrdma.laboratory.faults.tolerance import tolerance_on
 from rayrdma.laboratory.inputs.reference import LOGS, resolve
 from rayrdma.laboratory.simulator import watchdog
 from rayrdma.laboratory.simulator.explore import hunt as hunting
@@ -198,7 +199,7 @@ def test_no_more_fails_than_is_tolerated(protocol: type[Protocol]) -> None:
         failing = [fault for fault in scenario.faults if isinstance(fault, Crash | Byzantine | LostCompletion)]
         memories = {memory for fault in failing if (memory := getattr(fault, "memory", None)) is not None}
         processes = [fault for fault in failing if getattr(fault, "memory", None) is None]
-        most = protocol.tolerates(scenario.n, scenario.memories)
+        most = tolerance_on(protocol, scenario.n, scenario.memories, scenario.graph)
         assert len(processes) <= most.processes, seed
         assert len(memories) <= most.memories, seed
 

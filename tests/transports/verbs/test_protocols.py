@@ -27,6 +27,7 @@ from rayrdma.protocols import (
     MMPaxos,
     MMPaxosLinear,
     MMPaxosOptimal,
+    MMRobustPaxos,
     Paxos,
     PreferentialPaxos,
     ProtectedMemoryPaxos,
@@ -59,6 +60,7 @@ ROUNDS = {
     MMPaxosOptimal: 3,
     MMPaxosLinear: 3,
     MMBroadcast: 2,
+    MMRobustPaxos: 1,
     Paxos: 3,
 }
 ON_GRAPHS = {
@@ -104,7 +106,7 @@ def test_rounds_decide_in_the_delays_of_the_common_case(protocol: type[Protocol]
                 assert {decided.value for decided in observation.decisions} == {1}
         looks = fleet.looks()
     assert not any(lost for look in looks.values() for lost in look["lost"]), looks
-    if issubclass(protocol, RobustBackup | MixedConsensus):
+    if issubclass(protocol, RobustBackup | MixedConsensus | MMRobustPaxos):
         return  # how deep a decision is depends on what has come when they look
     # On a loaded machine Omega may suspect a leader that lives; a take-over takes longer, and nothing is quicker.
     expected = ON_GRAPHS[protocol] if protocol.needs_graph else DELAYS[protocol]

@@ -11,6 +11,7 @@ from .cheap_quorum import CHEAP_QUORUM_ATTACKS
 from .disks import OverwritesBlocks
 from .earlier import EARLIER_BEHAVIOURS
 from .generic import GENERIC, UNSEARCHED_BEHAVIOURS
+from .graph import GRAPH_ATTACKS
 from .preferential import INPUT_ATTACKS
 from .robust_backup import BOOK_ATTACKS
 from .transmission import TRANSMISSION_ATTACKS
@@ -27,6 +28,7 @@ SEARCHED_BEHAVIOURS: tuple[type[Behaviour], ...] = (
     *INPUT_ATTACKS,
     TwoWorlds,
     OverwritesBlocks,
+    *GRAPH_ATTACKS,
 )
 
 BEHAVIOURS: dict[str, type[Behaviour]] = {

@@ -25,6 +25,7 @@ from rayrdma.protocols.broadcast import SENT, Book, Certified, Sent, Slot, book_
 from rayrdma.protocols.cheap_quorum import PANIC, Evidence, Panic, own_region
 from rayrdma.protocols.dissemination import Decision
 from rayrdma.protocols.fast_and_robust import FastAndRobust
+from rayrdma.protocols.mm_robust_paxos import MMRobustPaxos
 from rayrdma.protocols.preferential_paxos import Preference, PreferentialPaxos
 from rayrdma.protocols.robust_backup import RobustBackup
 from rayrdma.protocols.transmission import Transmission, Transmitter
@@ -66,20 +67,22 @@ class BookAttack(MemoryAttack):
         self.book: Book = ((),) * self.process.n
         self.seconds: dict[int, Signed[Sent[Any]]] = {}
         facade = Tampering(self)
+        self.facades.append(facade)
         self.begin(facade, value)
         if issubclass(self.protocol, FastAndRobust):  # Fast & Robust starts its backup only after a panic.
             await self.stay_on_fast_path(facade)
             self.write(own_region(self.process.id), PANIC, Panic())
         await self.attack()
-        await self.process.event()
+        await self.go_on()
 
     def begin(self, facade: Facade, value: Value) -> None:
         protocol = self.protocol(facade)
         self.change(backup_of(protocol))
         facade.start(protocol.propose(value))
 
-    def change(self, backup: RobustBackup) -> None:
+    def change(self, backup: RobustBackup | MMRobustPaxos) -> None:
         """Install the replacement transmitter and broadcast, if any, before the honest execution starts."""
+        assert isinstance(backup, RobustBackup)
         if self.transmitter_class is not None:
             backup.transmitter = self.transmitter_class(backup.process, backup.of, backup.decided, backup.acceptable)
         if self.broadcast is not None:
@@ -175,10 +178,10 @@ class BookAttack(MemoryAttack):
             await self.process.sleep(1)
 
 
-def backup_of(protocol: Any) -> RobustBackup:
-    """Return the protocol itself if it is a Robust Backup, or its backup if it is Fast & Robust."""
+def backup_of(protocol: Any) -> RobustBackup | MMRobustPaxos:
+    """Return the backup of Fast & Robust, or the protocol itself if it has a transmitter."""
     found = protocol.backup if isinstance(protocol, FastAndRobust) else protocol
-    assert isinstance(found, RobustBackup)
+    assert isinstance(found, RobustBackup | MMRobustPaxos)
     return found
 
 

@@ -4,7 +4,7 @@ A *transmission* is a protocol message together with the sender's *history*, the
 the history to validate the message.
 
 Validation cannot detect one of these attacks: a process that always claims to be the leader. All of them also apply to
-Preferential Paxos and Fast & Robust.
+Preferential Paxos and Fast & Robust, and the others to Byzantine agreement on a graph.
 """
 
 from __future__ import annotations
@@ -15,31 +15,37 @@ from typing import Any
 import msgspec
 
 from rayrdma.laboratory.faults.behaviour import Behaviour, Facade
+from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Record, Value
 from rayrdma.protocols.automaton import EVERYBODY, Elapsed, Input, Led, Received
-from rayrdma.protocols.broadcast import MAX_MESSAGES_PER_ORIGIN, Certified
+from rayrdma.protocols.broadcast import MAX_MESSAGES_PER_ORIGIN
 from rayrdma.protocols.cheap_quorum import Evidence
 from rayrdma.protocols.dissemination import Decision
+from rayrdma.protocols.mm_robust_paxos import MMRobustPaxos
 from rayrdma.protocols.paxos import Accept, Accepted, Prepare, Promise, Refused
 from rayrdma.protocols.preferential_paxos import Preference, SetUp
 from rayrdma.protocols.robust_backup import RobustBackup
-from rayrdma.protocols.transmission import Peer, Transmission, Transmitter
+from rayrdma.protocols.transmission import Links, Peer, Transmission, Transmitter
 
 from .generic import CONFLICTING_VALUE
 from .tampering import BookAttack, backup_of, conflicting_transmission, inputs_carry_evidence
 
 History = tuple[Any, ...]
+ATTACKED: tuple[type[Protocol], ...] = (*BookAttack.attacks, MMRobustPaxos)
 
 
-class _Links(Certified):
+class _Links:
     """An honest broadcast that lets the behaviour replace each message before it is sent."""
 
-    def __init__(self, behaviour: TransmissionAttack, transmitter: Transmitter) -> None:
-        super().__init__(transmitter.process, transmitter._on_delivery)
+    def __init__(self, behaviour: TransmissionAttack, honest: Links) -> None:
+        self._honest = honest
         self._behaviour = behaviour
 
     def broadcast(self, content: Any) -> None:
-        super().broadcast(self._behaviour.next_transmission(content))
+        self._honest.broadcast(self._behaviour.next_transmission(content))
+
+    async def serve(self) -> None:
+        await self._honest.serve()
 
 
 class TransmissionAttack(BookAttack):
@@ -49,8 +55,11 @@ class TransmissionAttack(BookAttack):
 
     Attributes:
         transmitter: the honest execution's transmitter.
+        honest_links: its broadcast, which sends a message as it is.
         history: all the events that this process has reported so far.
     """
+
+    attacks = ATTACKED
 
     async def run(self, value: Value) -> None:
         self.from_number = self.rng.choice((1, 1, 2, 3))
@@ -58,9 +67,10 @@ class TransmissionAttack(BookAttack):
         self.history: History = ()
         await super().run(value)
 
-    def change(self, backup: RobustBackup) -> None:
+    def change(self, backup: RobustBackup | MMRobustPaxos) -> None:
         self.transmitter = backup.transmitter
-        self.transmitter.links = _Links(self, self.transmitter)
+        self.honest_links = self.transmitter.links
+        self.transmitter.links = _Links(self, self.honest_links)
 
     def next_transmission(self, transmission: Transmission[Any, Any]) -> Transmission[Any, Any]:
         """Return the transmission to broadcast, falsified if the attack has begun, and record its history."""
@@ -180,7 +190,7 @@ class TwoInputs(TransmissionAttack):
             else CONFLICTING_VALUE
         )
         if isinstance(transmission.body, SetUp) and self.rng.random() < 0.5:
-            Certified.broadcast(self.transmitter.links, Transmission(EVERYBODY, SetUp(value), (Input(value),)))
+            self.honest_links.broadcast(Transmission(EVERYBODY, SetUp(value), (Input(value),)))
             return transmission
         if self.rng.random() < 0.5:
             return self.with_history(transmission, (*transmission.history, Input(value)))
@@ -221,6 +231,7 @@ class BringsMuch(BookAttack):
     """A process proposes a large value, which uses up register space in every process that must repeat it."""
 
     name = "brings-much"
+    attacks = ATTACKED
 
     def begin(self, facade: Facade, value: Value) -> None:
         backup = backup_of(self.protocol(facade))

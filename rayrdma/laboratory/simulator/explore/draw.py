@@ -16,12 +16,14 @@ from rayrdma.laboratory.faults.byzantine import attacks_on
 from rayrdma.laboratory.faults.byzantine.generic import Equivocate, Garbage, GrabPermissions, SelectiveSilence, Silent
 from rayrdma.laboratory.faults.byzantine.twins import Twins
 from rayrdma.laboratory.faults.plan import After, Byzantine, ClockSkew, Crash, Fault, LostCompletion, Pause, Restart
+from rayrdma.laboratory.faults.tolerance import has_graph_tolerance, tolerance_on
 from rayrdma.laboratory.inputs.reference import resolve_behaviour
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.laboratory.simulator.schedule import Adversary, Jitter, OmegaOutput, Schedule, Storm
 from rayrdma.laboratory.simulator.stepper import Chooser, choose_first
 from rayrdma.model.graph import Graph, complete, graph_from_edges
-from rayrdma.model.protocol import Failures, Protocol, tolerated_failures
+from rayrdma.model.protocol import Failures, Protocol
+from rayrdma.protocols.mm_robust_paxos import MMRobustPaxos
 
 from .case import Case, CaseResult
 from .choosers import AdversarialPrefix, LateTimers, PartitionChooser, RandomWalk
@@ -73,7 +75,10 @@ PROCESS_OPERATIONS = ("operation", "read", "write", "permission", "swap", "send"
 MAX_FAULT_TIME_DELAYS = 100
 """The upper bound, in delays, of random times: when a fault starts, how long it lasts, and when Omega stabilises."""
 MAX_RUN_EVENTS = 2_000
-"""The maximum number of events in a run of the usual size. Protocols with clients get ten times as many."""
+"""The maximum number of events in a run of the usual size.
+
+Protocols with clients get ten times as many. So does `MMRobustPaxos`, in which each message of Paxos is a broadcast.
+"""
 FAULT_KIND_PROBABILITIES = {BYZANTINE: 0.75}
 """The probability that a seed enables a kind of fault, for the kinds that do not use the default of 0.5.
 
@@ -118,7 +123,8 @@ class Shape:
 
     def event_limit(self, protocol: type[Protocol]) -> int:
         """Return the maximum number of events in a run."""
-        return self.events or MAX_RUN_EVENTS * (10 if protocol.clients else 1) * self.growth(protocol)
+        is_long = protocol.clients or issubclass(protocol, MMRobustPaxos)
+        return self.events or MAX_RUN_EVENTS * (10 if is_long else 1) * self.growth(protocol)
 
 
 def shapes_of(protocol: type[Protocol]) -> list[Shape]:
@@ -182,7 +188,9 @@ def draw(
     shapes = shapes_of(protocol)
     shape = shape or (shapes[-1] if how in ("reigns", "views") else rng.choice(shapes))
     n, memories = shape.n - protocol.clients, shape.memories
-    tolerance = tolerated_failures(protocol, shape.n, memories)
+    if has_graph_tolerance(protocol) and shape.graph is None:  # the faults depend on the graph, so draw that first
+        shape = replace(shape, graph=_graph(rng, n))
+    tolerance = tolerance_on(protocol, shape.n, memories, shape.graph)
     enabled = tuple(
         kind
         for kind in kinds

@@ -14,6 +14,7 @@ from rayrdma.laboratory.checks.observation import Observation
 from rayrdma.laboratory.faults.byzantine.generic import Silent
 from rayrdma.laboratory.faults.misfit import BehaviourMisfit
 from rayrdma.laboratory.faults.plan import Byzantine
+from rayrdma.laboratory.faults.tolerance import tolerance_on
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.laboratory.simulator.determinism import check_deterministic
 from rayrdma.laboratory.simulator.explore.case import Case, CaseResult
@@ -22,7 +23,7 @@ from rayrdma.laboratory.simulator.explore.hunt import Finding
 from rayrdma.laboratory.simulator.schedule import OmegaOutput
 from rayrdma.laboratory.simulator.watchdog import Watchdog
 from rayrdma.model.graph import graph_from_edges
-from rayrdma.model.protocol import Protocol, tolerated_failures
+from rayrdma.model.protocol import Protocol
 from rayrdma.model.trace import Noted
 
 from .automata import ProcessOutcome
@@ -153,7 +154,7 @@ def scenarios_of(protocol: type[Protocol], kinds: Sequence[str], shape: Shape) -
     Each attack is run once by the last process and once by the first. A protocol that needs a shared-memory graph gets
     that of the shape, or else a path graph.
     """
-    tolerance = tolerated_failures(protocol, shape.n, shape.memories)
+    tolerance = tolerance_on(protocol, shape.n, shape.memories, shape.graph)
     attacks = behaviours_of(protocol, kinds) if tolerance.processes else []
     byzantine_faults = [
         (Byzantine(process, attack),)
