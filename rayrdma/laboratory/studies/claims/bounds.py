@@ -12,7 +12,7 @@ from __future__ import annotations
 import itertools
 import random
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import msgspec
@@ -30,6 +30,7 @@ from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.laboratory.results.result import BLOCKED, DECIDED, VIOLATED, judge
 from rayrdma.laboratory.simulator.engine import simulate
 from rayrdma.laboratory.simulator.schedule import Schedule
+from rayrdma.model.graph import Graph
 from rayrdma.model.process import Process
 from rayrdma.model.protocol import Failures, Protocol
 from rayrdma.model.quorums import majority
@@ -151,6 +152,7 @@ class Bound:
         lawless: the ids of the Byzantine processes; empty to choose them at random.
         asleep: pauses to inject, which make a process slow.
         one_in: run only one in this many schedules, for configurations that are slow to simulate.
+        graph: the shared-memory graph, if the protocol needs one.
     """
 
     protocol: type[Protocol]
@@ -166,6 +168,7 @@ class Bound:
     lawless: tuple[int, ...] = ()
     asleep: tuple[Pause, ...] = ()
     one_in: int = 1
+    graph: Graph | None = field(kw_only=True, default=None)
 
     def schedule_of(self, seed: int) -> Schedule | None:
         """Return a custom schedule for this seed, or None to use the schedule that the scenario names."""
@@ -204,6 +207,7 @@ class Bound:
             ),
             seed=seed,
             schedule=self.schedule,
+            graph=self.graph,
         )
 
 

@@ -10,13 +10,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from rayrdma.laboratory.results.quantities import round_trips, seconds
-from rayrdma.laboratory.results.result import BLOCKED, DECIDED
+from rayrdma.laboratory.results.result import BLOCKED, DECIDED, VIOLATED
 from rayrdma.model.protocol import Protocol
 from rayrdma.protocols.aligned_paxos import AlignedPaxos
 from rayrdma.protocols.fast_and_robust import FastAndRobust
 from rayrdma.protocols.hybrid_ben_or import HybridBenOr
 from rayrdma.protocols.mixed_consensus import MixedConsensus
 from rayrdma.protocols.mm_paxos import MMPaxos, MMPaxosOptimal
+from rayrdma.protocols.mm_robust_paxos import MMRobustPaxos
 
 from .bounds import AT, PAST, BoundMeasured, DisksAlone, ForcedPaxos
 from .cells import BYZANTINE, MESSAGE_PASSING, RDMA_FULL, RDMA_SCALE, Finding, Measurements, System
@@ -94,6 +95,20 @@ def byzantine(
     yield from _disagreement_finding(with_quorums, found, forced, why=True)
 
 
+def byzantine_on_graphs(found: Measurements) -> Iterator[Finding]:
+    """Yield the findings on Byzantine agreement in shared-memory graphs, which the talk does not claim."""
+    for bound in found.bounds:
+        if bound.protocol != MMRobustPaxos.name:
+            continue
+        side = f"{bound.protocol} at the bound, beyond the talk" if bound.side == AT else "one past it"
+        what = f"{side}, {bound.topology}: {bound.byzantine} of {bound.processes} Byzantine"
+        if bound.expected == VIOLATED:
+            text = f"two decisions in {bound.disagreements:,} of {bound.schedules:,} schedules: {bound.why}"
+            yield Finding(what, text, bound.holds)
+        else:
+            yield from _verdict_finding(what, [bound])
+
+
 def crash_on_graphs(found: Measurements) -> Iterator[Finding]:
     """Yield the findings on crashes in shared-memory graphs.
 
@@ -112,7 +127,7 @@ def crash_on_graphs(found: Measurements) -> Iterator[Finding]:
             )
     for graph in {bound.topology for bound in found.bounds if bound.protocol == ForcedHybridBenOr.name}:
         yield from _disagreement_finding(f"{graph}, partitioned, with quorums of half", found, ForcedHybridBenOr)
-    if any(bound.topology for bound in found.bounds):
+    if any(bound.protocol == RDMA_SCALE.protocol for bound in found.bounds):
         yield from _kills(found, RDMA_SCALE)
 
 

@@ -2,33 +2,42 @@
 
 Each graph runs at its exact crash bound, with the worst survivors found, and with one more crash. If crashes can split
 the survivors into two sides that share no memory (P18's SM-cut), a smaller quorum leads to two different decisions. The
-module also tests protocols beyond the talk, which reach the highest tolerance that a graph allows.
+module also tests protocols beyond the talk, which reach the highest tolerance that a graph allows, for crashes and for
+Byzantine faults.
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cache
 
 from rayrdma.clusters.attack import attack
 from rayrdma.clusters.tolerance import hbo_tolerance, partition_bound
 from rayrdma.clusters.topology import Topology, make_topology
+from rayrdma.laboratory.faults.behaviour import Behaviour
+from rayrdma.laboratory.faults.byzantine import attacks_on
+from rayrdma.laboratory.faults.byzantine.generic import Silent
+from rayrdma.laboratory.faults.byzantine.graph import TwoNeighbourhoods, split_into_sides
 from rayrdma.laboratory.faults.plan import After, Crash
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.laboratory.results.result import BLOCKED, DECIDED, VIOLATED
-from rayrdma.laboratory.simulator.schedule import Schedule, SplitJitter
+from rayrdma.laboratory.simulator.schedule import Jitter, Schedule, SplitJitter
 from rayrdma.model.graph import Graph
 from rayrdma.model.protocol import Protocol
 from rayrdma.protocols.hybrid_ben_or import HybridBenOr
 from rayrdma.protocols.mixed_consensus import MixedConsensus
+from rayrdma.protocols.mm_broadcast import byzantine_tolerance
 from rayrdma.protocols.mm_paxos import MMPaxos, MMPaxosOptimal
+from rayrdma.protocols.mm_robust_paxos import MMRobustPaxos
 
 from .bounds import AT, LATEST_CRASH_DELAYS, PAST, Bound
 
 CUT_HOLD_DELAYS = 1_000
 """The time, in delays, until which messages across a cut are held back: longer than either side needs to decide."""
+BYZANTINE_RUN_STRIDE = 10
+"""Byzantine agreement on a graph runs one in this many schedules, because each has thousands of events."""
 
 
 class ForcedHybridBenOr(HybridBenOr):
@@ -81,6 +90,56 @@ class GraphBound(Bound):
             schedule=self.schedule,
             graph=self.graph,
         )
+
+
+class _SidesApart(Jitter):
+    """Seeded random delays. Messages between two sides are held back, and those of other processes are not."""
+
+    def __init__(self, seed: int, sides: Sequence[Collection[int]]) -> None:
+        super().__init__(seed, n=1)
+        self._side_of = {process: number for number, side in enumerate(sides) for process in side}
+
+    def delay(self, process: int, memory: int, now: int) -> int:
+        delay = super().delay(process, memory, now)
+        is_across = memory < 0 and {self._side_of.get(process), self._side_of.get(-1 - memory)} == {0, 1}
+        return max(delay, CUT_HOLD_DELAYS - now) if is_across else delay
+
+
+@dataclass(frozen=True)
+class CutBound(Bound):
+    """A `Bound` whose Byzantine processes separate two sides of a graph, between which messages are slow."""
+
+    def schedule_of(self, seed: int) -> Schedule | None:
+        assert self.graph is not None
+        correct = [process for process in range(self.processes) if process not in self.lawless]
+        return _SidesApart(seed, split_into_sides(self.graph, correct, len(correct) // 2))
+
+
+@cache
+def byzantine_graph_bounds() -> tuple[Bound, ...]:
+    """Return the cases for Byzantine agreement on a graph: at the bound, and past each of its two conditions.
+
+    One more Byzantine process is half of the Petersen graph, and blocks it. On a ring of ten, it cuts the others into
+    two sides without a common memory, which decide different values.
+    """
+    petersen, ring = make_topology("petersen"), make_topology("ring", processes=10)
+    return (
+        _byzantine(Bound, petersen, AT, DECIDED, attacks_on(MMRobustPaxos)),
+        _byzantine(Bound, petersen, PAST, BLOCKED, (Silent,)),
+        replace(_byzantine(CutBound, ring, PAST, VIOLATED, (TwoNeighbourhoods,)), lawless=(0, 1, 5, 6)),
+    )
+
+
+def _byzantine(
+    kind: type[Bound], topology: Topology, side: str, expected: str, behaviours: tuple[type[Behaviour], ...]
+) -> Bound:
+    n = topology.n
+    crashes = partition_bound(topology).value
+    count = byzantine_tolerance(n, crashes) + (side == PAST)
+    return kind(
+        MMRobustPaxos, side, n, n, 0, 0, expected,
+        byzantine=count, behaviours=behaviours, one_in=BYZANTINE_RUN_STRIDE, graph=topology.graph(crashes),
+    )  # fmt: skip
 
 
 @cache

@@ -25,7 +25,7 @@ from rayrdma.protocols.fast_and_robust import FastAndRobust
 from .bounds import GROUPS, measure
 from .cells import ENGINES, SYSTEMS, Measurements
 from .delays import CLAIMED_DELAYS, measure_delays
-from .graph_bounds import graph_bounds
+from .graph_bounds import byzantine_graph_bounds, graph_bounds
 from .live import ROUNDS, measure_large_run, measure_live
 from .page import render
 from .scalability import SIZES, measure_scale
@@ -138,7 +138,7 @@ def _parts(seeds: range, sizes: Sequence[int]) -> list[Part]:
     """Return the simulator's work in submission order. Calls that occupy one core for a long time come early."""
     bounds = [
         Part("bounds", [partial(measure, bound, seeds[:: bound.one_in]) for bound in group])
-        for group in (*GROUPS, graph_bounds())
+        for group in (*GROUPS, byzantine_graph_bounds(), graph_bounds())
     ]
     scales = Part("scales", [partial(measure_scale, n) for n in sizes])
     graphs = [partial(analyse_graph, CHART_PROCESSES, degree, 0, NicCache()) for degree in DEGREES]

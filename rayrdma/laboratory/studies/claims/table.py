@@ -17,6 +17,7 @@ from rayrdma.protocols.aligned_paxos import AlignedPaxos
 from rayrdma.protocols.disk_paxos import DiskPaxos
 from rayrdma.protocols.fast_and_robust import FastAndRobust
 from rayrdma.protocols.hybrid_ben_or import HybridBenOr
+from rayrdma.protocols.mm_robust_paxos import MMRobustPaxos
 from rayrdma.protocols.paxos import Paxos
 from rayrdma.protocols.pbft import PBFT
 from rayrdma.protocols.protected_memory_paxos import ProtectedMemoryPaxos
@@ -46,6 +47,7 @@ from .findings import (
     MEMORIES,
     best_case,
     byzantine,
+    byzantine_on_graphs,
     combined_crashes,
     connections_summary,
     crash,
@@ -138,7 +140,7 @@ def _rows(found: Measurements) -> list[Row]:
         cell_of("N/A", disk_tolerance_summary(found), without_permissions(found)),
         cell_of("n > 3f", tolerance_summary(found, PBFT), of_messages),
         cell_of("n > 2f", tolerance_summary(found, FastAndRobust), of_memories),
-        Cell("-", NOT_CLAIMED, NOT_CLAIMED, []),
+        cell_of("-", f"{tolerance_summary(found, MMRobustPaxos)} beyond the talk", byzantine_on_graphs(found)),
     ]
     best = [
         cell_of(claim, speed_summary(found, system), best_case(found, system))

@@ -93,7 +93,7 @@ def test_what_is_measured_is_counted(simulated: Table) -> None:
 def test_each_cell_says_what_was_measured_in_a_few_words(whole: Table) -> None:
     assert {row.name: [cell.measured for cell in row.cells] for row in whole.rows if not row.beyond} == {
         "Crash tolerance": ["4 of 5", "3 of 7", "4 of 5", "8 of 10"],
-        "Byzantine tolerance": ["0 of 3", "2 of 7", "2 of 5", "not claimed"],
+        "Byzantine tolerance": ["0 of 3", "2 of 7", "2 of 5", "4 of 10 beyond the talk"],
         "Best-case round trips": ["2", "1 in 830 µs", "1 in 27 µs", "3; 1 beyond the talk"],
         "Processes in network": ["99 per NIC", "0 per NIC", "99 per NIC", "16 per NIC"],
     }
