@@ -6,6 +6,7 @@ import re
 import shlex
 import subprocess
 import sys
+import textwrap
 from pathlib import Path
 
 import pandas
@@ -69,6 +70,20 @@ def test_the_readme_shows_its_example_file() -> None:
     programs = re.findall(r"```python\n(.*?)```", README, re.DOTALL)
     assert programs == [(ROOT / "examples/inventory.py").read_text()]
     assert sum(map(bool, programs[0].splitlines())) <= 10
+
+
+def test_the_readme_quotes_the_example_protocol() -> None:
+    (excerpt,) = re.findall(r"```py\n(.*?)```", README, re.DOTALL)
+    assert textwrap.indent(excerpt, "    ") in (ROOT / "examples/own_protocol.py").read_text()
+
+
+@pytest.mark.slow
+def test_the_readmes_attacks_and_search_end_as_it_says(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "examples").symlink_to(ROOT / "examples")
+    (attack,) = re.findall(r"(?m)^\$ attack=(.*)", README)
+    commands = filter(simulated, re.findall(r"(?m)^\$ rayrdma ((?:run|explore) .*)", README))
+    assert [main(shlex.split(command.replace("$attack", attack))) for command in commands] == [1, 0, 1]
 
 
 @pytest.mark.slow
