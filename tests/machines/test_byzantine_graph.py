@@ -9,14 +9,19 @@ pytestmark = [pytest.mark.machines, pytest.mark.timeout(600), pytest.mark.usefix
 PROGRAM = """
 import ray
 from rayrdma import *
+from rayrdma.laboratory.checks.mm_robust_paxos import MM_ROBUST_PAXOS
+from rayrdma.protocols import MMRobustPaxos
 from tests.machines.hosts import tell
+
+class Checked(MMRobustPaxos):
+    checks = MM_ROBUST_PAXOS  # with declared checks, a run lasts until its processes are idle, as I5 needs
 
 ray.init("auto", log_to_driver=False)
 scaling = ScalingConfig(topology=make_topology("petersen"), machines=3)
 for attacks in ["two-neighbourhoods"] * 4, ["silent", "outbids", "frames-origins", "forges-attestations"]:
     faults = [Byzantine(process, attack) for process, attack in zip((0, 3, 5, 9), attacks)]
-    config = RunConfig("ray", trace=True, timeout=120)
-    result = Experiment("mm-robust-paxos", scaling=scaling, faults=faults, run=config).run()
+    config = RunConfig("ray", timeout=120)
+    result = Experiment(Checked, scaling=scaling, faults=faults, run=config).run()
     tell([result.verdict, len(result.decisions), len(set(result.addresses.values())), result.checks])
 """
 
