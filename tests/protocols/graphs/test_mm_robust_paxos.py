@@ -1,11 +1,12 @@
 """Byzantine agreement on a graph: it holds at the graph's bound, and the attack of the proof breaks it beyond that."""
 
+import csv
 import dataclasses
 import random
 
 import pytest
 
-from rayrdma import Byzantine, Crash, Experiment, RunConfig, ScalingConfig, make_topology
+from rayrdma import Byzantine, Crash, Experiment, RunConfig, ScalingConfig, Sweep, make_topology
 from rayrdma.clusters.topology import Topology
 from rayrdma.laboratory.checks.registry import checks_for
 from rayrdma.laboratory.faults.behaviour import Behaviour
@@ -162,3 +163,10 @@ def test_each_invariant_has_a_mutant_that_it_catches():
     invariants = {name[:2].upper() for name in names if name[1].isdigit()}
     assert invariants == {f"I{number}" for number in range(1, 10)}
     assert invariants == {mutant.shows[0] for mutant in MUTANTS if mutant.protocol is MMRobustPaxos}
+
+
+@pytest.mark.slow
+def test_a_sweep_gives_it_the_byzantine_bound(tmp_path):
+    Sweep([NAME, "mm-paxos"], topologies=["petersen"]).run(tmp_path)
+    with open(tmp_path / "results.csv", newline="") as file:
+        assert {row["protocol"]: row["tolerated"] for row in csv.DictReader(file)} == {NAME: "4", "mm-paxos": "8"}

@@ -20,7 +20,18 @@ from rayrdma.laboratory.results.result import UNKNOWN, VIOLATED
 from rayrdma.model.errors import EnvironmentProblem, ProtocolError, UsageError, require_integer
 from rayrdma.model.protocol import Protocol
 
-from .grid import DEFAULT_TIMEOUTS_S, ENGINES, LIVE, MAX_POINTS, Grid, Job, Settings, SweptProtocol, is_in_job_directory
+from .grid import (
+    DEFAULT_TIMEOUTS_S,
+    ENGINES,
+    LIVE,
+    MAX_POINTS,
+    BoundKey,
+    Grid,
+    Job,
+    Settings,
+    SweptProtocol,
+    is_in_job_directory,
+)
 from .measure import Measured, check_live, failure_row, measure, measure_live, prove_bound
 from .pools import CallersThread, Countdown, Pool, Progress, local_pool, run_all, widest_pool
 from .rows import ERROR, INVALID, LOST, NO_GRAPH, PROBLEMS, TIMEOUT, Point
@@ -29,7 +40,7 @@ from .table import locked_folder
 from .topologies import list_families
 
 _EXIT_CODES = {VIOLATED: 1, LOST: EnvironmentProblem.exit_code, ERROR: ProtocolError.exit_code, TIMEOUT: 2, UNKNOWN: 2}
-_Bounds = dict[tuple[str, int], int | None]
+_Bounds = dict[BoundKey, int | None]
 """The proven bound of each graph, by its topology and size."""
 
 
@@ -179,12 +190,13 @@ class Sweep:
     ) -> _Bounds:
         """Return the bound of each graph. This is done once per graph, because it can take longer than many runs."""
         known = (row for row in saved.rows.values() if row.topology != NO_GRAPH and row.tolerated is not None)
-        bounds: _Bounds = {(row.topology, row.processes): row.tolerated for row in known}
-        examples = {(point.topology, point.processes): point for point in pending if point.topology != NO_GRAPH}
+        key = self._grid.bound_key
+        bounds: _Bounds = {key(row): row.tolerated for row in known}
+        examples = {key(point): point for point in pending if point.topology != NO_GRAPH}
         unknown = [point for graph, point in examples.items() if graph not in bounds]
         countdown = Countdown(progress if unknown else None, "proving the graphs' bounds", 0, len(unknown))
         for point, result in run_all(pool, unknown, lambda point: partial(prove_bound, self._grid.job(point))):
-            bounds[point.topology, point.processes] = result()
+            bounds[key(point)] = result()
             countdown.advance()
         return bounds
 
@@ -200,7 +212,7 @@ class Sweep:
             except Exception as error:
                 row, replay = failure_row(grid.job(point), error), None
             if point.topology != NO_GRAPH:
-                row = msgspec.structs.replace(row, tolerated=bounds[point.topology, point.processes])
+                row = msgspec.structs.replace(row, tolerated=bounds[grid.bound_key(point)])
             saved.add(row, replay)
             countdown.advance()
 

@@ -12,6 +12,7 @@ from typing import Any
 
 from rayrdma.actors.laboratory.by_value import dump
 from rayrdma.clusters.generators import MAX_GRAPH_PROCESSES
+from rayrdma.laboratory.faults.tolerance import has_graph_tolerance
 from rayrdma.laboratory.inputs.event_limit import check_event_limit
 from rayrdma.laboratory.inputs.reference import check_protocol, reference_to, resolve
 from rayrdma.laboratory.inputs.scenario import SCHEDULES, TRANSPORTS, check_choice
@@ -67,6 +68,9 @@ class Settings:
             raise UsageError("only live points have a transport; omit --transport, or use --engine ray")
 
 
+BoundKey = tuple[str, int, bool]
+
+
 @dataclass(frozen=True)
 class SweptProtocol:
     """One protocol of a sweep, in a form that a worker on any node can load.
@@ -77,6 +81,7 @@ class SweptProtocol:
         replayed_as: its reference in a replay file.
         pickled: its class, for `by_value.load`.
         coin: its entry in `ARRAY_COINS`, or None.
+        has_graph_tolerance: whether its bound is the graph's Byzantine one, and not that for crashes.
     """
 
     name: str
@@ -86,6 +91,7 @@ class SweptProtocol:
     digest: int
     needs_graph: bool
     coin: str | None
+    has_graph_tolerance: bool
 
     @classmethod
     def of(cls, named: str | type[Protocol]) -> SweptProtocol:
@@ -102,7 +108,8 @@ class SweptProtocol:
         digest = digest_protocol(protocol, checks_files=isinstance(named, str))
         pickled = dump(protocol, [protocol])
         coin = ARRAY_COINS.get(protocol)
-        return cls(protocol.name, reference, replayed_as, pickled, digest, protocol.needs_graph, coin)
+        name, needs_graph = protocol.name, protocol.needs_graph
+        return cls(name, reference, replayed_as, pickled, digest, needs_graph, coin, has_graph_tolerance(protocol))
 
 
 def is_in_job_directory(path: object) -> bool:
@@ -246,6 +253,10 @@ class Grid:
     def position(self, row: Row) -> tuple[int, float, int]:
         """Return the key that sorts the rows."""
         return self._systems[row.protocol, row.topology, row.processes], row.fraction, row.seed
+
+    def bound_key(self, point: Point | Row) -> BoundKey:
+        """Return what the fault tolerance of a protocol on a graph depends on."""
+        return point.topology, point.processes, self._protocols[point.protocol].has_graph_tolerance
 
     def job(self, point: Point) -> Job:
         """Return the job of one of the points."""

@@ -11,6 +11,7 @@ from rayrdma.actors.laboratory.by_value import load
 from rayrdma.actors.laboratory.wiring import MAY_NEED_TIME, OWN_CODE
 from rayrdma.clusters.capacity import NotEnoughMemory
 from rayrdma.clusters.isolation import TimedOut
+from rayrdma.clusters.tolerance import partition_bound
 from rayrdma.laboratory.costs import Costs
 from rayrdma.laboratory.experiment import Experiment, RunConfig, ScalingConfig, record_run
 from rayrdma.laboratory.faults.plan import CrashSet
@@ -23,6 +24,7 @@ from rayrdma.laboratory.studies.scale.ballots import run_ballots
 from rayrdma.laboratory.studies.scale.run import ScaleConfig, run_scale
 from rayrdma.model.errors import EnvironmentProblem, NoSuchRegister, RayrdmaError, UsageError, ValueTooLarge
 from rayrdma.model.protocol import Protocol, tolerated_failures
+from rayrdma.protocols.mm_broadcast import byzantine_tolerance
 from rayrdma.protocols.mm_paxos import MMPaxos
 
 from .grid import ARRAY, LIVE, SIMULATED, Job
@@ -43,10 +45,15 @@ class Measured(NamedTuple):
 
 
 def prove_bound(job: Job) -> int | None:
-    """Return how many crashes provably leave a majority represented on a point's graph, or None if it has no graph."""
+    """Return how many crashes provably leave a majority represented on a point's graph, or None if it has no graph.
+
+    A protocol that needs the graph's Byzantine bound gets that instead.
+    """
     assert job.family is not None
     try:
         graph = build_graph(job.family, _checked_size(job))
+        if job.protocol.has_graph_tolerance:
+            return byzantine_tolerance(graph.n, partition_bound(graph).value)
         return graph.n - certified_survivors(graph, MAX_EXACT_PROCESSES)
     except UsageError:  # the point's own row gives the reason
         return None

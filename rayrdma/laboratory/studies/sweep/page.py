@@ -116,6 +116,7 @@ def _series_table(rows: Sequence[Row]) -> str:
         lines.append([protocol, topology, *cells, (last, not is_within_bound)])
     note = (
         "On a graph, the bound is a number of crashes after which any survivors provably reach a majority of the "
-        "memories. The graph may tolerate more. Without a graph, the bound is the protocol's own claim."
+        "memories. The graph may tolerate more. mm-broadcast and mm-robust-paxos have the graph's Byzantine bound. "
+        "Without a graph, the bound is the protocol's own claim."
     )
     return f'{grid(heads, lines)}<p class="footnote">{note}</p>'
