@@ -23,7 +23,7 @@ class FaultTolerance:
         message_passing: the crashes tolerated without shared memory. It is always exact.
         hybrid_ben_or: the crashes that Hybrid Ben-Or tolerates.
         any_algorithm: the crashes that the best possible algorithm tolerates.
-        byzantine: the Byzantine processes that ``mm-broadcast`` tolerates, given ``any_algorithm``.
+        byzantine: the Byzantine processes that ``mm-robust-paxos`` tolerates, given ``any_algorithm``.
         expansion: the vertex expansion h; None for a single process.
         paper_bound: the crashes that the paper guarantees, given ``expansion``: the largest f < (1 - 1/(2 (1 + h))) n.
     """

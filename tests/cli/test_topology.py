@@ -28,7 +28,7 @@ def test_a_graph_for_people(rayrdma: Command) -> None:
         "paper tolerates 7 crashes of 10 (exact)",
         "Hybrid Ben-Or tolerates 8 crashes of 10 (exact); one more crash can block these survivors: {",
         "any algorithm tolerates 9 crashes of 10 (exact)",
-        "Byzantine mm-broadcast tolerates 4 of 10 processes",
+        "Byzantine mm-robust-paxos tolerates 4 of 10 processes",
     ):
         assert part in text
 

@@ -44,7 +44,7 @@ def _lines(of: Tolerance) -> Iterator[tuple[str, str]]:
         yield "any algorithm", f"tolerates {_count(partition, of.n)}{_sides(of, partition)}"
     yield (
         "Byzantine",
-        f"mm-broadcast tolerates {byzantine_tolerance(of.n, of.partition_bound.value):,} of {of.n:,} processes",
+        f"mm-robust-paxos tolerates {byzantine_tolerance(of.n, of.partition_bound.value):,} of {of.n:,} processes",
     )
 
 

@@ -69,7 +69,7 @@ def measure_table(
             nothing.
         show: called with the partial table each time a group of measurements completes.
         thorough: run 1,000 schedules per bound instead of 200, and time more protocols on Ray than the table's own.
-        schedules: the number of schedules per bound. Slow configurations run a fifth of them.
+        schedules: the number of schedules per bound. Slow configurations run a fifth or a tenth of them.
         rounds: the number of rounds per protocol on Ray.
         sizes: the numbers of processes with which to run Hybrid Ben-Or.
         seed: the seed of the first schedule.

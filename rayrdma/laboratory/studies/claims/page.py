@@ -57,7 +57,7 @@ def _head(table: Table) -> str:
         f"<header><h1>{TALK}, measured</h1>"
         '<p class="lead">The comparison table of the talk. Each cell has its claim and, below it, what running the '
         "protocols showed: in a simulator under an adversary that chooses delays, leaders and crashes "
-        f"({table.schedules:,} schedules per bound; <code>rayrdma table --thorough</code> runs 1,000), and with real "
+        f"(up to {table.schedules:,} schedules per bound, or 1,000 with <code>--thorough</code>), and with real "
         f"processes on Ray. There are n processes and m memories, and f of them fail.</p>{verdict}</header>"
     )
 

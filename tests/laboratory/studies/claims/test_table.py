@@ -15,7 +15,7 @@ from rayrdma import EnvironmentProblem, UsageError
 from rayrdma.laboratory.studies.claims.bounds import BOUNDS, BoundMeasured
 from rayrdma.laboratory.studies.claims.cells import NOT_CLAIMED, Cell, Measurements
 from rayrdma.laboratory.studies.claims.delays import CLAIMED_DELAYS
-from rayrdma.laboratory.studies.claims.graph_bounds import graph_bounds
+from rayrdma.laboratory.studies.claims.graph_bounds import byzantine_graph_bounds, graph_bounds
 from rayrdma.laboratory.studies.claims.live import Kill, Latency
 from rayrdma.laboratory.studies.claims.measure import measure_table
 from rayrdma.laboratory.studies.claims.page import render
@@ -107,7 +107,7 @@ def test_only_what_was_held_to_a_claim_has_a_mark(simulated: Table) -> None:
 
 def test_what_is_not_claimed_never_has_a_number(simulated: Table) -> None:
     unclaimed = [cell for row in simulated.rows for cell in row.cells if cell.status == NOT_CLAIMED]
-    assert len(unclaimed) == 6
+    assert len(unclaimed) == 5
     assert all(cell.findings == [] for cell in unclaimed)
 
 
@@ -225,7 +225,7 @@ def test_what_was_measured_is_kept_when_ray_is_not_there(tmp_path: Path, monkeyp
     folder = Path(note.removeprefix("partial results are in "))
     table = json.loads((folder / "table.json").read_text())
     assert table["unfinished"] == "Ray could not be started on this machine: no room"
-    assert len(table["bounds"]) == len(BOUNDS) + len(graph_bounds())
+    assert len(table["bounds"]) == len(BOUNDS) + len(byzantine_graph_bounds()) + len(graph_bounds())
     assert "Unfinished: Ray could not be started" in (folder / "table.html").read_text()
 
 
