@@ -244,8 +244,13 @@ def decode_checked(decode: Callable[[bytes], T], data: bytes) -> T:
         MALFORMED_DATA_ERRORS: the bytes are malformed, or they are nested so deeply that the decoded value could
             overflow the stack when it is later encoded or compared from a slightly deeper call.
     """
-    if len(data) > STACK_HEADROOM_FRAMES:
-        if len(data) >= MIN_TAIL_BYTES and _is_flat(value := decode(data)):  # the check would copy the data
-            return value
-        _check_nesting(_NESTING_PREFIX + data)
-    return decode(data)
+    try:
+        if len(data) > STACK_HEADROOM_FRAMES:
+            if len(data) >= MIN_TAIL_BYTES and _is_flat(value := decode(data)):  # the check would copy the data
+                return value
+            _check_nesting(_NESTING_PREFIX + data)
+        return decode(data)
+    except MALFORMED_DATA_ERRORS:
+        raise
+    except ValueError as error:  # msgspec passes on that of `datetime`, for a timestamp that rounds to the year 10000
+        raise msgspec.DecodeError(str(error)) from None
