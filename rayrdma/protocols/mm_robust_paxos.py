@@ -153,7 +153,8 @@ class GraphBroadcast:
     async def receive(self) -> None:
         """Handle each message at once, so that a flood cannot pile up while this process waits for a memory."""
         while True:
-            sender, message = await self.process.receive(Announced, Attested, Certificate, quorum=self.needed)
+            quorum = self.needed if self._uncertified else 0  # this only explains a blocked run
+            sender, message = await self.process.receive(Announced, Attested, Certificate, quorum=quorum)
             if isinstance(message, Announced):
                 self.copy(sender, message.header)
             elif isinstance(message, Attested):
