@@ -312,6 +312,8 @@ def test_options_and_names(unpooled):
         ray.get(found.fail.remote())
 
     last = store.add.remote("b")
+    if unpooled.kind == "ray":  # a plain actor may exit before it has sent that call's response
+        ray.wait([last])
     ray.wait([store.__ray_terminate__.remote()])
     assert ray.get(last) == 2
     with pytest.raises(RayActorError):
