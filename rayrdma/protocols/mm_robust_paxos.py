@@ -184,6 +184,7 @@ class GraphBroadcast:
         while True:
             while not self._unchecked:
                 await self._copied.next()
+            # A header that arrives from here on waits for the next check, because this one does not write it.
             keys, self._unchecked = self._unchecked, []
             copies = tuple(self.copies.values())
             with process.nursery() as nursery:

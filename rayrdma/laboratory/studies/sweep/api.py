@@ -41,7 +41,7 @@ from .topologies import list_families
 
 _EXIT_CODES = {VIOLATED: 1, LOST: EnvironmentProblem.exit_code, ERROR: ProtocolError.exit_code, TIMEOUT: 2, UNKNOWN: 2}
 _Bounds = dict[BoundKey, int | None]
-"""The proven bound of each graph, by its topology and size."""
+"""The proven bounds of each graph, by its topology, its size, and whether the bound is the Byzantine one."""
 
 
 class SweepResult(msgspec.Struct, frozen=True):
