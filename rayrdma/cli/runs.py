@@ -21,6 +21,7 @@ from rayrdma.laboratory.inputs.reference import parse_byzantine
 from rayrdma.laboratory.inputs.scenario import check_choice, check_size
 from rayrdma.laboratory.results.finding import record_finding
 from rayrdma.laboratory.results.recording import ResultNotWritten
+from rayrdma.laboratory.results.result import Result, with_json_decisions
 from rayrdma.laboratory.results.terminal import show_result
 from rayrdma.laboratory.results.transcript import format_case_result
 from rayrdma.laboratory.simulator.explore.hunt import Finding
@@ -149,7 +150,7 @@ def run(
     is_large = engine == "ray" and (processes or (graph.n if graph is not None else 0)) > MAX_DEFAULT_ACTORS
     with _verdict_first(as_json), progress_reporter(lines=is_large and not as_json) as report:
         result = planned.run(lambda done, rounds: report("running rounds", done, rounds), activity=report)
-    print_command_result(result, as_json, show_result)
+    _print_result(result, as_json)
     defaults = RunConfig()
     ray_options = {
         "--address": address,
@@ -179,7 +180,7 @@ def replay(
         result = experiment.replay(file, out if trace else None)
     if not as_json:
         console().print(f"replayed {file}: the same trace, byte for byte", soft_wrap=True)
-    print_command_result(result, as_json, show_result)
+    _print_result(result, as_json)
     return result.exit_code
 
 
@@ -200,7 +201,7 @@ def play(
         result = record_finding(finding, out)
     if result is None:
         raise ProtocolError(finding.wrong[0].what)
-    print_command_result(result, as_json, show_result)
+    _print_result(result, as_json)
     return result.exit_code
 
 
@@ -224,13 +225,17 @@ def table(
     return 0 if measured.holds else VIOLATED
 
 
+def _print_result(result: Result, as_json: bool) -> None:
+    print_command_result(with_json_decisions(result) if as_json else result, as_json, show_result)
+
+
 @contextmanager
 def _verdict_first(as_json: bool) -> Iterator[None]:
     """Print a run's result before the error that its run folder could not be written."""
     try:
         yield
     except ResultNotWritten as error:
-        print_command_result(error.result, as_json, show_result)
+        _print_result(error.result, as_json)
         sys.stdout.flush()
         raise
 

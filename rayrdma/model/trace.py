@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from copy import deepcopy
 from dataclasses import is_dataclass
 from typing import Any
@@ -11,6 +12,9 @@ import msgspec
 from .errors import ProtocolError
 from .operations import Kind
 from .permissions import Permission
+from .regions import ENCODE
+
+CONTAINERS = (msgspec.Struct, dict, list, tuple)
 
 
 class Event(msgspec.Struct, frozen=True, tag=True, gc=False):
@@ -143,7 +147,29 @@ def is_immutable(value: Any) -> bool:
 
 def snapshot(value: Any) -> Any:
     """Return the value to keep in an event. A mutable one is copied, because the protocol may change it later."""
-    return value if is_immutable(value) else deepcopy(value)
+    return value if is_immutable(value) else _copy_from_inside(value)
+
+
+def _copy_from_inside(value: Any) -> Any:
+    """Copy a value, inner parts first, because a Byzantine process can nest one too deeply for a plain `deepcopy`."""
+    parts, seen = [value], {id(value)}
+    for part in parts:  # this breadth-first search extends the list
+        for inner in _parts_of(part):
+            if isinstance(inner, CONTAINERS) and id(inner) not in seen:
+                seen.add(id(inner))
+                parts.append(inner)
+    copies: dict[int, Any] = {}
+    for part in reversed(parts):
+        copy = deepcopy(part, copies)
+    return copy
+
+
+def _parts_of(value: Any) -> Iterable[Any]:
+    if isinstance(value, msgspec.Struct):
+        return msgspec.structs.astuple(value)
+    if isinstance(value, dict):
+        return value.values()
+    return value if isinstance(value, list | tuple) else ()
 
 
 def is_same(one: Any, other: Any) -> bool:
@@ -173,14 +199,36 @@ def _encode_permission(value: Any) -> Any:
 _encode = msgspec.json.Encoder(enc_hook=_encode_permission).encode
 
 
+def as_json_value(value: Any) -> Any:
+    """Return ``value``, or its MessagePack encoding if JSON cannot hold it.
+
+    A Byzantine process can send anything that MessagePack decodes, such as an extension type or a key that is a tuple.
+
+    Raises:
+        TypeError: MessagePack cannot hold it either, so it did not come from a message or a register.
+    """
+    try:
+        _encode(value)
+    except TypeError:
+        return {"msgpack": ENCODE(value)}
+    return value
+
+
+def _encode_event(event: Event) -> bytes:
+    try:
+        return _encode(event)
+    except TypeError:
+        return _encode(type(event)(*map(as_json_value, msgspec.structs.astuple(event))))
+
+
 def encode_trace(events: list[Any]) -> bytes:
     """Encode a trace as JSON lines. The same run always produces the same bytes.
 
     Raises:
-        ProtocolError: a protocol passed a value to `Process.note` that cannot be encoded as JSON.
+        ProtocolError: a protocol passed a value to `Process.note` that cannot be encoded.
     """
     try:
-        return b"".join(_encode(event) + b"\n" for event in events)
+        return b"".join(_encode_event(event) + b"\n" for event in events)
     except (TypeError, ValueError, RecursionError) as error:
         raise ProtocolError(
             f"a note cannot be written to the trace ({error}); pass only strings, numbers and tuples of them to note()"

@@ -18,6 +18,7 @@ from rayrdma.laboratory.checks.registry import Checked
 from rayrdma.laboratory.costs import Costs
 from rayrdma.laboratory.faults.listing import MAX_FULL_LIST, list_briefly, list_parties
 from rayrdma.model.tasks import Shortfall
+from rayrdma.model.trace import as_json_value
 
 DECIDED, DONE, VIOLATED, BLOCKED, UNKNOWN = "decided", "done", "violated", "blocked", "unknown"
 EXIT_CODES = {DECIDED: 0, DONE: 0, VIOLATED: 1, BLOCKED: 2, UNKNOWN: 2}
@@ -146,7 +147,13 @@ class Result(msgspec.Struct, frozen=True):
 
     def json(self) -> bytes:
         """Encode the result as one JSON object."""
-        return msgspec.json.encode(self)
+        return msgspec.json.encode(with_json_decisions(self))
+
+
+def with_json_decisions(result: Result) -> Result:
+    """Return a result that JSON can hold, even if the processes decided a Byzantine process's value."""
+    decisions = {process: as_json_value(value) for process, value in result.decisions.items()}
+    return msgspec.structs.replace(result, decisions=decisions)
 
 
 def summarize_round(observation: Observation, live: bool) -> Round:
