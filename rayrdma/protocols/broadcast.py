@@ -46,6 +46,7 @@ from .sizes import MAX_PROPOSAL_BYTES
 
 T = TypeVar("T")
 ALL_BOOKS = "all-books"
+DIGEST_BYTES = 32
 SENT, ATTEST = "SENT", "ATTEST"
 """Signature roles: an origin signs its message as SENT, and a process signs its attestation as ATTEST."""
 MAX_MESSAGES_PER_ORIGIN = 64
@@ -130,7 +131,7 @@ def books(n: int, content: Any) -> list[Region]:
 
 def digest(sent: Any) -> bytes:
     """Return the hash by which an attestation identifies a message."""
-    return blake2b(ENCODE(sent), digest_size=32).digest()
+    return blake2b(ENCODE(sent), digest_size=DIGEST_BYTES).digest()
 
 
 class Broadcast(ABC):

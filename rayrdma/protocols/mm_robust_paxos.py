@@ -47,7 +47,7 @@ from rayrdma.model.protocol import Failures, Protocol
 from rayrdma.model.regions import Record, Region, Value, view
 from rayrdma.model.signatures import Signed
 
-from .broadcast import ATTEST, SENT, Attestation, Sent, digest
+from .broadcast import ATTEST, DIGEST_BYTES, SENT, Attestation, Sent, digest
 from .dissemination import Decision
 from .mm_broadcast import COPIES, byzantine_tolerance, copy_of
 from .paxos import FIRST_BALLOT, Accept, Accepted, PaxosTwoPhase, Prepare, Promise
@@ -57,7 +57,6 @@ from .transmission import Peer, Transmitter, transmission_of
 
 ROTATIONS, TURN_GROWTH = 8, 4
 """How often each process may lead, and the factor by which turns are longer in each further rotation."""
-DIGEST_BYTES = 32
 COPY_BYTES, EVENT_BYTES = 144, 16
 """Upper bounds on the encoded sizes of a copy, and of an event other than the input in a history."""
 
