@@ -153,6 +153,8 @@ class Experiment:
             check_event_limit(self.config.max_events)
         protocol = resolve(self.protocol) if isinstance(self.protocol, str) else check_protocol(self.protocol)
         topology = self.scaling.topology
+        if isinstance(topology, str):
+            raise UsageError(f"the topology must be a graph, not a name; pass rayrdma.make_topology({topology!r})")
         if topology is not None and not protocol.needs_graph:
             raise UsageError(f"{protocol.name} does not run on a shared-memory graph; omit the topology")
         n = self.scaling.processes

@@ -191,3 +191,8 @@ def test_an_error_in_a_later_round_leaves_the_earlier_ones(tmp_path: Path) -> No
     result = (Path(note.removeprefix("partial results are in ")) / "result.json").read_text()
     assert '"verdict":"unknown"' in result
     assert "stopped by ProtocolError after 2 of 9 rounds" in result
+
+
+def test_the_name_of_a_topology_is_refused_with_the_remedy():
+    with pytest.raises(UsageError, match=r"not a name; pass rayrdma.make_topology\('petersen'\)"):
+        Experiment("mm-paxos", scaling=ScalingConfig(topology="petersen")).run()
