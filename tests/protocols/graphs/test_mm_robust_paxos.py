@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from rayrdma import Byzantine, Crash, Experiment, RunConfig, ScalingConfig, Sweep, make_topology
+from rayrdma import Byzantine, Crash, Experiment, RunConfig, ScalingConfig, Sweep, UsageError, explore, make_topology
 from rayrdma.clusters.topology import Topology
 from rayrdma.laboratory.checks.registry import checks_for
 from rayrdma.laboratory.faults.behaviour import Behaviour
@@ -95,6 +95,17 @@ def test_half_of_the_processes_block_any_graph_and_the_result_says_why():
     assert result.verdict == "blocked"
     assert "needs 6 of 10 processes, 5 alive" in result.reason
     assert result.promises.endswith("more than 4 of these 10 processes fail: f = 5 needs n > 2f")
+
+
+@pytest.mark.parametrize("protocol", [NAME, "mm-broadcast"])
+def test_the_result_says_that_a_crashed_memory_may_block_the_run(protocol):
+    result = Experiment(protocol, faults=[Crash(memory=1)]).run()
+    assert (result.verdict, result.promises) == ("blocked", f"{protocol} may block if a memory crashes")
+
+
+def test_a_search_refuses_an_attack_that_names_its_process():
+    with pytest.raises(UsageError, match="chooses the Byzantine processes itself; write silent instead of p0:silent"):
+        explore(NAME, byzantine=["p0:silent"])
 
 
 TWO_CLIQUES = Topology.from_edges(10, [(a, b) for a in range(10) for b in range(a) if (a < 5) == (b < 5)], "cliques")

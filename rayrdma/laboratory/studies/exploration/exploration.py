@@ -5,6 +5,7 @@ A *schedule* is one order of a simulated run's events and faults. A *finding* is
 
 from __future__ import annotations
 
+import re
 import sys
 import time
 from collections.abc import Callable, Container, Sequence
@@ -283,6 +284,9 @@ def _attacks(protocol: type[Protocol], behaviours: Sequence[str | type[Behaviour
         raise UsageError(
             f"{protocol.name} does not tolerate Byzantine processes; remove --byzantine, or set byzantine = True in it"
         )
+    for each in behaviours:
+        if isinstance(each, str) and (placed := re.fullmatch(r"p\d+:(.+)", each)):
+            raise UsageError(f"a search chooses the Byzantine processes itself; write {placed[1]} instead of {each}")
     classes = [Byzantine(0, resolve_behaviour(each) if isinstance(each, str) else each).does for each in behaviours]
     names = [each if isinstance(each, str) else reference_to(each) for each in behaviours]
     for name, behaviour in zip(names, classes, strict=True):
