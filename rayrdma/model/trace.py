@@ -160,15 +160,15 @@ def _copy_from_inside(value: Any) -> Any:
                 parts.append(inner)
     copies: dict[int, Any] = {}
     for part in reversed(parts):
-        copy = deepcopy(part, copies)
-    return copy
+        copies[id(part)] = deepcopy(part, copies)  # by itself, it does not remember a tuple that needs no copy
+    return copies[id(value)]
 
 
 def _parts_of(value: Any) -> Iterable[Any]:
     if isinstance(value, msgspec.Struct):
         return msgspec.structs.astuple(value)
     if isinstance(value, dict):
-        return value.values()
+        return *value, *value.values()
     return value if isinstance(value, list | tuple) else ()
 
 

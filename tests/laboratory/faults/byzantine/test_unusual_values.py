@@ -18,7 +18,11 @@ NOT_JSON = {
     "tuple key": {(1, 2): 3},
     "null key": {None: 1},
 }
-NESTED = functools.reduce(lambda inner, _: [inner], range(700), 0)
+NESTED = {
+    "lists": functools.reduce(lambda inner, _: [inner], range(700), 0),
+    "maps": functools.reduce(lambda inner, _: {0: inner}, range(700), 0),
+    "key": {functools.reduce(lambda inner, _: (inner,), range(700), 0): 0},
+}
 
 
 def run(protocol, value, folder):
@@ -44,9 +48,10 @@ def test_a_value_that_json_cannot_hold_is_written_as_messagepack(protocol, kind,
     assert written in [event["value"] for event in events if event["type"] == "Decided"]
 
 
-def test_a_deeply_nested_value_is_decided(tmp_path):
-    result = run("pbft", NESTED, tmp_path)
-    assert (result.verdict, result.decisions["p1"]) == ("decided", NESTED)
+@pytest.mark.parametrize("kind", NESTED)
+def test_a_deeply_nested_value_is_decided(kind, tmp_path):
+    result = run("pbft", NESTED[kind], tmp_path)
+    assert (result.verdict, result.decisions["p1"]) == ("decided", NESTED[kind])
 
 
 def test_a_snapshot_keeps_shared_parts_and_cycles_but_shares_nothing_with_the_value():
