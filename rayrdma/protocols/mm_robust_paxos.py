@@ -152,14 +152,19 @@ class GraphBroadcast:
     async def receive(self) -> None:
         """Handle each message at once, so that a flood cannot pile up while this process waits for a memory."""
         while True:
-            quorum = self.needed if self._uncertified else 0  # this only explains a blocked run
-            sender, message = await self.process.receive(Announced, Attested, Certificate, quorum=quorum)
+            lacking = self.missing_attestations if self._uncertified else None
+            sender, message = await self.process.receive(Announced, Attested, Certificate, lacking=lacking)
             if isinstance(message, Announced):
                 self.copy(sender, message.header)
             elif isinstance(message, Attested):
                 self.collect(sender, message.header)
             else:
                 self.accept(sender, message)
+
+    def missing_attestations(self) -> str:
+        """Describe what this process's oldest uncertified message lacks. That only explains a blocked run."""
+        _, attestations = next(iter(self._uncertified.values()))
+        return f"needs {self.needed} of {self.process.n} attestations, has {len(attestations)}"
 
     def copy(self, sender: int, header: Signed[Header]) -> None:
         """Keep a header that its origin has sent, unless this process already has one with that number."""
