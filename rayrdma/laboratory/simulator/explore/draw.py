@@ -286,6 +286,17 @@ def _fault_kind_applies(kind: str, protocol: type[Protocol], shape: Shape, toler
     return True
 
 
+def inapplicable_kinds(protocol: type[Protocol], kinds: Sequence[str], shape: Shape | None) -> list[str]:
+    """Return the kinds of faults that no run injects, because the protocol tolerates none of them."""
+    applicable = set[str]()
+    for each in [shape] if shape else shapes_of(protocol):
+        # A run without a given graph draws one, and the complete graph tolerates the most.
+        graph = each.graph or (complete(each.n) if has_graph_tolerance(protocol) else None)
+        tolerance = tolerance_on(protocol, each.n, each.memories, graph)
+        applicable.update(kind for kind in kinds if _fault_kind_applies(kind, protocol, each, tolerance))
+    return [kind.partition(":")[0] for kind in kinds if kind not in applicable]
+
+
 def _graph(rng: random.Random, n: int) -> Graph:
     """Return a random shared-memory graph: either complete, or with each edge present with probability 0.5."""
     if rng.random() < 0.5:

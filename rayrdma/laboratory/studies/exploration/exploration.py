@@ -28,7 +28,9 @@ from rayrdma.laboratory.simulator.explore.draw import (
     BYZANTINE,
     EXPLORED_FAULT_KINDS,
     ChosenAttacks,
+    Shape,
     changes_leaders_by_timeout,
+    inapplicable_kinds,
     shapes_of,
 )
 from rayrdma.laboratory.simulator.explore.hunt import Finding, Tally
@@ -85,7 +87,7 @@ class Found(msgspec.Struct, frozen=True, kw_only=True):
         violations: the number of schedules (or, in an exhaustive search, outcomes) with a violation.
         found: the smallest failing run for each violated check.
         wrong, smallest_events, smallest: copies of ``what``, ``events`` and ``result`` from ``found[0]``.
-        skipped: one line for each built-in Byzantine behaviour that does not apply to the protocol.
+        skipped: one line for each selected kind of fault, or built-in behaviour, that does not apply to the protocol.
         untested: one line for each thing that the search had to show and could not, such as termination.
         verdict: ``violated``, ``unknown`` if anything is untested, or ``done``.
     """
@@ -230,7 +232,7 @@ def explore(
         ended=tally.ended,
         seconds=seconds,
         violations=len(tally.findings),
-        skipped=sorted(tally.skipped.values()),
+        skipped=[*_skipped_faults(checked, faults, shape), *sorted(tally.skipped.values())],
         untested=[] if tally.findings else [*_untested_termination(tally), *unreached_goals(checked, tally.goals)],
         goals={goal: tally.goals[goal] for goal in goals_of(checked)},
         hint=None if tally.findings else _hint(checked, strategy),
@@ -240,6 +242,14 @@ def explore(
         ]
         or _unreplayable(tally),
     )
+
+
+def _skipped_faults(protocol: type[Protocol], kinds: Sequence[str], shape: Shape | None) -> list[str]:
+    """Return a line for each kind of fault that the user selected and that the search does not inject."""
+    if {kind.partition(":")[0] for kind in kinds} == {*EXPLORED_FAULT_KINDS}:  # the default means all that apply
+        return []
+    why = f"because {protocol.name} tolerates none in this system"
+    return [f"no schedule has a {kind} fault, {why}" for kind in inapplicable_kinds(protocol, kinds, shape)]
 
 
 def _untested_termination(tally: Tally) -> list[str]:
