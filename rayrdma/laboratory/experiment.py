@@ -154,7 +154,9 @@ class Experiment:
         protocol = resolve(self.protocol) if isinstance(self.protocol, str) else check_protocol(self.protocol)
         topology = self.scaling.topology
         if isinstance(topology, str):
-            raise UsageError(f"the topology must be a graph, not a name; pass rayrdma.make_topology({topology!r})")
+            raise UsageError(
+                "the topology must be a graph, not text; pass make_topology(name) or make_topology('file', file=path)"
+            )
         if topology is not None and not protocol.needs_graph:
             raise UsageError(f"{protocol.name} does not run on a shared-memory graph; omit the topology")
         n = self.scaling.processes

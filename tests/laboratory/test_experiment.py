@@ -194,5 +194,5 @@ def test_an_error_in_a_later_round_leaves_the_earlier_ones(tmp_path: Path) -> No
 
 
 def test_the_name_of_a_topology_is_refused_with_the_remedy():
-    with pytest.raises(UsageError, match=r"not a name; pass rayrdma.make_topology\('petersen'\)"):
+    with pytest.raises(UsageError, match=r"not text; pass make_topology\(name\) or make_topology\('file', file=path\)"):
         Experiment("mm-paxos", scaling=ScalingConfig(topology="petersen")).run()
