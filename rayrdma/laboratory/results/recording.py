@@ -252,7 +252,7 @@ def _costs_of(observation: Observation) -> tuple[Costs | None, Costs | None]:
 
 
 def _graph_note(scenario: Scenario) -> str:
-    """Return which condition fails if a memory may crash, or more processes may fail than the graph tolerates."""
+    """Return which condition fails if more processes are Byzantine or may crash than the graph tolerates."""
     protocol, graph = scenario.protocol, scenario.graph
     if graph is None or not has_graph_tolerance(protocol):
         return ""
@@ -260,8 +260,7 @@ def _graph_note(scenario: Scenario) -> str:
     faulty = len({*scenario.byzantine(), *crashing})
     limit = tolerance_on(protocol, scenario.n, scenario.memories, graph).processes
     if faulty <= limit:
-        loses_memory = any(isinstance(fault, Crash) and fault.memory is not None for fault in scenario.faults)
-        return f"{protocol.name} may block if a memory crashes" if loses_memory else ""
+        return ""
     promise = f"{protocol.name} promises nothing if more than {limit} of these {scenario.n} processes fail"
     return f"{promise}: {unmet_condition(graph, faulty)}"
 
@@ -279,4 +278,7 @@ def _guarantee_note(scenario: Scenario) -> str:
         return f"{scenario.protocol.name} promises nothing if more than {limit} of {scenario.n} processes are Byzantine"
     if any(isinstance(fault, Restart) for fault in scenario.faults) and not scenario.protocol.recovers:
         return f"{scenario.protocol.name} promises nothing if processes restart"
+    loses_memory = any(isinstance(fault, Crash) and fault.memory is not None for fault in scenario.faults)
+    if loses_memory and has_graph_tolerance(scenario.protocol):
+        return f"{scenario.protocol.name} may block if a memory crashes"
     return ""

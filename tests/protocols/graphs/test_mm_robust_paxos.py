@@ -6,7 +6,18 @@ import random
 
 import pytest
 
-from rayrdma import Byzantine, Crash, Experiment, RunConfig, ScalingConfig, Sweep, UsageError, explore, make_topology
+from rayrdma import (
+    Byzantine,
+    Crash,
+    Experiment,
+    Restart,
+    RunConfig,
+    ScalingConfig,
+    Sweep,
+    UsageError,
+    explore,
+    make_topology,
+)
 from rayrdma.clusters.topology import Topology
 from rayrdma.laboratory.checks.registry import checks_for
 from rayrdma.laboratory.faults.behaviour import Behaviour
@@ -93,7 +104,7 @@ def test_a_search_finds_that_attack_if_the_bound_is_overstated():
 def test_half_of_the_processes_block_any_graph_and_the_result_says_why():
     result = run(make_topology("petersen"), [*attackers(range(4), "silent"), Crash(process=4)])
     assert result.verdict == "blocked"
-    assert "needs 6 of 10 processes, 5 alive" in result.reason
+    assert "needs 6 of 10 attestations, has 5" in result.reason
     assert result.promises.endswith("more than 4 of these 10 processes fail: f = 5 needs n > 2f")
 
 
@@ -101,6 +112,17 @@ def test_half_of_the_processes_block_any_graph_and_the_result_says_why():
 def test_the_result_says_that_a_crashed_memory_may_block_the_run(protocol):
     result = Experiment(protocol, faults=[Crash(memory=1)]).run()
     assert (result.verdict, result.promises) == ("blocked", f"{protocol} may block if a memory crashes")
+
+
+def test_a_crashed_memory_does_not_hide_the_note_about_a_restart():
+    result = Experiment(NAME, faults=[Crash(memory=1), Restart(0, 3)]).run()
+    assert result.promises == f"{NAME} promises nothing if processes restart"
+
+
+def test_a_search_says_which_of_the_selected_faults_it_does_not_inject():
+    found = explore(NAME, faults=["memory-crash", "crash"], budget=1)
+    assert found.skipped == [f"no schedule has a memory-crash fault, because {NAME} tolerates none in this system"]
+    assert not explore(NAME, budget=1).skipped
 
 
 def test_a_search_refuses_an_attack_that_names_its_process():
