@@ -294,7 +294,7 @@ def inapplicable_kinds(protocol: type[Protocol], kinds: Sequence[str], shape: Sh
         graph = each.graph or (complete(each.n) if has_graph_tolerance(protocol) else None)
         tolerance = tolerance_on(protocol, each.n, each.memories, graph)
         applicable.update(kind for kind in kinds if _fault_kind_applies(kind, protocol, each, tolerance))
-    return [kind.partition(":")[0] for kind in kinds if kind not in applicable]
+    return [kind.partition(":")[0] for kind in dict.fromkeys(kinds) if kind not in applicable]
 
 
 def _graph(rng: random.Random, n: int) -> Graph:

@@ -246,9 +246,10 @@ def explore(
 
 def _skipped_faults(protocol: type[Protocol], kinds: Sequence[str], shape: Shape | None) -> list[str]:
     """Return a line for each kind of fault that the user selected and that the search does not inject."""
-    if {kind.partition(":")[0] for kind in kinds} == {*EXPLORED_FAULT_KINDS}:  # the default means all that apply
-        return []
-    why = f"because {protocol.name} tolerates none in this system"
+    if {kind.partition(":")[0] for kind in kinds} == {*EXPLORED_FAULT_KINDS}:
+        # The default means all kinds that apply, so the user has selected at most some behaviours.
+        kinds = [kind for kind in kinds if kind not in EXPLORED_FAULT_KINDS]
+    why = f"because {protocol.name} tolerates none in this system, or none is possible"
     return [f"no schedule has a {kind} fault, {why}" for kind in inapplicable_kinds(protocol, kinds, shape)]
 
 
