@@ -130,7 +130,7 @@ def test_no_run_has_fewer_processes_than_the_protocol_needs(rayrdma: Command) ->
         ("messages = (int,)", "int is not a message class; subclass rayrdma.Record"),
         ("messages = (Prepare)", "ForFour.messages is not a tuple of classes; write: messages = (Ask,)"),
         (
-            "async def propose(self, value):\n        self.process.note('all', {(1, 2): 3})",
+            "async def propose(self, value):\n        self.process.note('all', {object(): 3})",
             "; pass only strings, numbers and tuples of them to note()",
         ),
         ("tolerates = lambda n, m: Failures('one')", "return rayrdma.Failures(processes=..., memories=...) with non-"),
