@@ -145,11 +145,7 @@ def frames_pass() -> bool:
         missing = {each for each in pythons if pythons[each] == sys.executable and each != platform.python_version()}
         pairs = [pair for pair in PATCH_RELEASES if missing.isdisjoint(pair)]
         packages = {release: folder / f"packages-{pair[0]}" for pair in pairs for release in pair}
-        wanted = [
-            *(each for each in PROJECT["dependencies"] if not each.startswith("ray>=")),
-            "-c",
-            folder / "pins.txt",
-        ]
+        wanted = [*PROJECT["dependencies"], f"ray=={NEWEST.partition('/')[0]}", "-c", folder / "pins.txt"]
 
         def run(release: str, action: str, stored_by: str, *options: str) -> bool:
             program = ["-m", "tests.replication.coroutines.frames.waits", action, folder / f"{stored_by}.frames"]
