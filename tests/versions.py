@@ -103,6 +103,8 @@ def install(pair: str, folder: Path) -> Path:
     subprocess.run([*UV, "venv", "--python", find_python(python, folder / "python"), venv], check=True)
     extras = [f"--extra={extra}" for extra in EXTRAS]
     wanted = ["-r", ROOT / "pyproject.toml", *extras, f"ray=={ray}", *TOOLS, "-c", folder / "pins.txt"]
+    if pair == OLDEST:  # the tests of sweeps read their tables with it
+        wanted.append("pandas")
     subprocess.run([*UV, "pip", "install", "--python", venv / "bin/python", *wanted], check=True)
     # The checkout is not installed, which would build its kernels anew while other tests have them loaded.
     (packages,) = venv.glob("lib/python*/site-packages")
@@ -123,8 +125,8 @@ def passes(pair: str) -> bool:
         environment = os.environ | {OTHER_PYTHON: sys.executable}
         commands = [("-m", "pytest", "-m", "versions", *files)]
         if pair == OLDEST:
-            # Old libraries use what their own dependencies deprecate, and NetworkX warns if it finds no pandas.
-            options += ["-Wignore::DeprecationWarning", "-Wignore:pandas not found:ImportWarning"]
+            # Old libraries use what their own dependencies deprecate.
+            options += ["-Wignore::DeprecationWarning"]
             commands += Suite("quick", ("world", "plain", "live"), DEPENDENCY_TESTS).commands()
         runs = [subprocess.run([python, *command, *options], cwd=ROOT, env=environment) for command in commands]
         failed = any(run.returncode for run in runs)
