@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from functools import wraps
 from typing import Any, TypeVar
 
@@ -18,6 +19,17 @@ __all__ = ["Check", "Observation", "Violation", "cached_per_observation", "event
 
 E = TypeVar("E", bound=Event)
 T = TypeVar("T")
+
+
+class Holdup(Enum):
+    """Why a round on Ray had not come to rest at its timeout."""
+
+    STILL_ACTIVE = auto()
+    """Processes were still taking steps, or messages were still on their way."""
+    SLOW_ACTOR = auto()
+    """An actor did not report in time."""
+    OWN_CODE = auto()
+    """A process's own code did not return."""
 
 
 @dataclass(frozen=True)
@@ -52,6 +64,8 @@ class Observation:
             an event must pass while this is False.
         live: whether the run was on Ray, where times are in seconds. In the simulator they are in delays.
         unknown: the names of the attributes that the run could not determine, each with the reason.
+        losses: one line for each process, memory, node or link that the run has lost so far without a planned fault.
+        holdup: why a round on Ray had not come to rest at its timeout, or None.
     """
 
     protocol: type[Protocol]
@@ -76,6 +90,8 @@ class Observation:
     ended: bool = True
     live: bool = False
     unknown: Mapping[str, str] = field(default_factory=dict)
+    losses: Sequence[str] = ()
+    holdup: Holdup | None = None
     # A function, because only a result needs the costs, and only those of its last round.
     _count_costs: Callable[[], RoundCosts] | None = field(default=None, repr=False, compare=False)
 
