@@ -1,6 +1,6 @@
 """The version of this package. It is defined here because a copy shipped with a Ray job has no installed metadata."""
 
-VERSION = "0.5.0.dev0"
+VERSION = "0.6.0.dev0"
 FORMAT = 7
 """The compatibility number of the wire and shared-memory formats.
 
