@@ -1,4 +1,4 @@
-"""The replay files of 8daa4824 are reproduced, and its interrupted sweeps continue. See `store_laboratory.py`."""
+"""Released replay files are reproduced, and interrupted sweeps continue. See `store_laboratory.py`."""
 
 from __future__ import annotations
 
@@ -14,11 +14,12 @@ import pytest
 import rayrdma
 from tests.cli.command import Command
 
-from .depot_files import files_of
+from .depot_files import ARCHIVES, files_of
 from .examples import unpack, unpack_examples
 from .store_laboratory import SWEEPS
 
 RUNS = json.loads(files_of("8daa4824/replays")["index.json"])
+RUNS_OF_8423F0C3 = [json.loads(line) for line in (ARCHIVES / "8423f0c3/replays.jsonl").read_text().splitlines()]
 NOT_MEASURED = {"reason", "replay", "command", "version", "digest"}
 """The columns in which a later version may describe the same run differently."""
 
@@ -68,6 +69,14 @@ def continue_sweep(name: str, folder: Path) -> list[Row]:
 @pytest.mark.parametrize("run", RUNS, ids=lambda run: run["file"])
 def test_a_recorded_run_is_reproduced(command: Command, run: dict[str, Any]) -> None:
     finished = command("replay", run["file"], "--json")
+    assert finished.code == run["exit"], finished.errors
+    assert (finished.json["verdict"], finished.json["decisions"]) == (run["verdict"], run["decisions"])
+
+
+@pytest.mark.parametrize("run", RUNS_OF_8423F0C3, ids=lambda run: f"{run['replay']['protocol']}-{run['verdict']}")
+def test_a_run_of_8423f0c3_is_reproduced(command: Command, run: dict[str, Any], tmp_path: Path) -> None:
+    (tmp_path / "replay.json").write_text(json.dumps(run["replay"]))
+    finished = command("replay", tmp_path / "replay.json", "--json")
     assert finished.code == run["exit"], finished.errors
     assert (finished.json["verdict"], finished.json["decisions"]) == (run["verdict"], run["decisions"])
 

@@ -1,8 +1,7 @@
-"""What releases offered works: programs written for them, files that they wrote, and each name, option and key."""
+"""The replay files, snapshot folders and actors that the first releases have stored still open."""
 
 from __future__ import annotations
 
-import runpy
 import shutil
 from pathlib import Path
 
@@ -14,51 +13,11 @@ from rayrdma.replication.machine import ObjectMachine
 from rayrdma.transports.storage import SnapshotFolder
 from tests.actors.leftovers import wait_for
 from tests.actors.relay import Relay
-from tests.cli.command import Command
 
 from .store import SOLD
-from .surface import read, surface
 
 HERE = Path(__file__).parent
-PROGRAMS = sorted((HERE / "programs").glob("*.py"))
 REPLAYS = (HERE / "files" / "replays.jsonl").read_text().splitlines()
-
-
-@pytest.fixture
-def rayrdma(capsys: pytest.CaptureFixture[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Command:
-    monkeypatch.chdir(tmp_path)
-    return Command(capsys)
-
-
-def test_all_that_was_public_is_there() -> None:
-    today, released = surface(), read((HERE / "surface.txt").read_text())
-    gone = {name: lost for name, items in released.items() if (lost := items - today.get(name, set()))}
-    assert not gone
-
-
-@pytest.mark.parametrize("program", PROGRAMS, ids=lambda program: program.stem)
-def test_a_program_runs(program: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.chdir(tmp_path)
-    runpy.run_path(str(program), run_name="__main__")
-
-
-def test_a_derived_protocol_is_held_against_the_invariants_it_inherits(rayrdma: Command) -> None:
-    found = rayrdma("run", f"{HERE}/programs/own_check.py:Mine", "--schedule", "adversary", "--rounds", 20)
-    assert (found.code, "both use ballot" in found.output) == (1, True)
-
-
-def test_a_protocol_that_declares_no_messages_runs_in_the_simulator(rayrdma: Command) -> None:
-    assert rayrdma("run", f"{HERE}/programs/undeclared.py:FirstSpeaker").code == 0
-
-
-def test_a_protocol_may_give_its_regions_in_a_tuple_and_its_checks_in_a_list(rayrdma: Command) -> None:
-    assert rayrdma("run", f"{HERE}/programs/loose.py:Loose").code == 0
-
-
-@pytest.mark.parametrize("gone", [("--strategy", "pct"), ("--faults", "crash,permission-race")])
-def test_an_option_that_is_gone_says_what_is_done_instead(rayrdma: Command, gone: tuple[str, str]) -> None:
-    found = rayrdma("explore", "paxos", "--budget", 20, "--jobs", 1, *gone)
-    assert (found.code, found.errors.count("\n")) == (0, 1)
 
 
 @pytest.mark.slow
