@@ -21,7 +21,7 @@ export PATH := $(PATH):$(CURDIR)/$(VENV)/minio/bin:$(CURDIR)/$(VENV)/postgresql/
 compare compare-servers: export PATH := $(PATH):$(CURDIR)/$(VENV)/servers/bin
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo test test-released test-features test-all test-changed test-tools test-simulated test-live \
+.PHONY: help setup demo test test-released test-features test-all test-tools test-simulated test-live \
 	check verbs test-verbs test-cluster test-versions test-browser kills soak bench compare compare-servers docs lock clean
 # tests/suites/definitions.py says which tests each suite has.
 SUITES := $(BIN)/python -m tests.suites
@@ -54,8 +54,6 @@ test-features: $(STAMP) ## run a live test of each feature, as CI does
 
 test-all: $(STAMP) ## run every suite; ALL=1 adds the longest tests in virtual machines
 	$(SUITES) $(if $(ALL),--all)
-
-test-changed: test-all ## another name for make test-all
 
 test-tools: $(STAMP) ## install what some tests are skipped without: PyTorch, an S3 server, PostgreSQL, promtool and (as root) nftables
 	.ci/install-tools

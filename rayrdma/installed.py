@@ -15,8 +15,7 @@ def versions() -> dict[str, str]:
 @cache  # the lookup takes longer than a small simulated run
 def _look_up_versions() -> dict[str, str]:
     packages = ("ray", "numpy", "msgspec", "pyzmq", "pynacl", "cloudpickle")
-    # Numba is no longer used, but earlier releases reported this key.
-    found = {"python": platform.python_version(), "rayrdma": VERSION, "numba": "not used"}
+    found = {"python": platform.python_version(), "rayrdma": VERSION}
     for package in packages:
         try:
             found[package] = importlib.metadata.version(package)

@@ -64,7 +64,6 @@ COMMANDS = {
     "test-released": ["-m tests.suites released\n"],
     "test-features": ["-m tests.suites features\n"],
     "test-all": ["-m tests.suites \n"],
-    "test-changed": ["-m tests.suites \n"],
     "test-tools": [".ci/install-tools"],
     "check": ["-m ruff check .", "-m ruff format --check .", "-m mypy --strict"],
     "verbs": ["-m rayrdma.transports.verbs.pyverbs_link"],

@@ -104,8 +104,7 @@ def test_a_moved_package_and_its_modules_offer_the_same_objects_under_their_old_
 
 def test_old_paths_work_as_attributes_without_a_warning():
     paths = "inputs.text.read_text", "replication.harness.replicated_log.ReplicatedLog", "transports.frames.ACKED"
-    program = "".join(f"rayrdma.{path}; " for path in (*paths, "results.result.versions", "faults.plan.Crash"))
-    program += "from rayrdma.results import terminal; terminal.console"
+    program = "".join(f"rayrdma.{path}; " for path in (*paths, "faults.plan.Crash"))
     subprocess.run([sys.executable, "-W", "error", "-c", f"import rayrdma; {program}"], check=True)
 
 

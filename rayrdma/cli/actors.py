@@ -39,7 +39,6 @@ class WaitCondition(StrEnum):
     """The conditions that ``status --wait`` accepts."""
 
     HEALTHY = "healthy"
-    WHOLE = "whole"  # the former name of HEALTHY
 
 
 def status(

@@ -107,7 +107,7 @@ def rolling(rounds: int) -> str:
                     cluster.run(0, "-c", f"{BEGINS}drain({machine})")
                 on_machines("kill", str(machine))
                 cluster.boot(machine, path)
-                cluster.run(machine, "-m", "rayrdma", "status", "--wait", "whole", "--timeout", "120")
+                cluster.run(machine, "-m", "rayrdma", "status", "--wait", "healthy", "--timeout", "120")
                 cluster.call(machine, version)
             assert set(json.loads(cluster.run(0, "-c", BEGINS + VERSIONS).splitlines()[-1])) == {version}
         (status,) = json.loads(cluster.run(0, "-m", "rayrdma", "status", "--json"))

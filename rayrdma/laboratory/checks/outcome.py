@@ -5,13 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
-from rayrdma.model.consensus import CONSENSUS as OUTCOME
-from rayrdma.model.consensus import agreement, integrity, validity
+from rayrdma.model.consensus import CONSENSUS
 
 from .observation import Check, Observation, Violation
 
-# Releases also offered the checks of consensus here.
-__all__ = ["OUTCOME", "agreement", "integrity", "validity"]
+OUTCOME = CONSENSUS
+"""The built-in checks that read only the decisions."""
 
 
 def needs_trace(check: Check) -> bool:

@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Any, NamedTuple
 
 from rayrdma.laboratory.log_harness.replicated_log import ReplicatedLog
+from rayrdma.model.consensus import validity
 from rayrdma.model.errors import ProtocolError
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.tasks import describe_protocol_error
@@ -39,7 +40,7 @@ from .mm_robust_paxos import MM_ROBUST_PAXOS
 from .model import MODEL, delays
 from .observation import Check, Observation, Violation
 from .omega import OMEGA
-from .outcome import OUTCOME, TerminatesIf, needs_trace, validity
+from .outcome import OUTCOME, TerminatesIf, needs_trace
 from .paxos import PAXOS
 from .preferential_paxos import FAST_AND_ROBUST, PREFERENTIAL_PAXOS
 from .problems import UnfitScenario

@@ -11,7 +11,6 @@ from typing import Any
 
 import msgspec
 
-from rayrdma.installed import versions  # noqa: F401  (releases offered it here)
 from rayrdma.laboratory.checks.observation import Observation
 from rayrdma.laboratory.checks.outcome import blocked, must_terminate
 from rayrdma.laboratory.checks.registry import Checked

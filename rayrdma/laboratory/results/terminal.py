@@ -11,14 +11,11 @@ from rich.console import Console
 from rayrdma.laboratory.checks.registry import HELD, NOT_RUN
 from rayrdma.laboratory.costs import Costs
 from rayrdma.laboratory.faults.listing import MAX_FULL_LIST, list_briefly, list_faults, list_parties
-from rayrdma.terminal import REDIRECTED_WIDTH_COLUMNS, console, grid, print_indented, show_facts
+from rayrdma.terminal import show_facts
 
 from .folder import full_path
 from .quantities import format_count, format_party_counts, percentile, round_trips, seconds
 from .result import BLOCKED, DECIDED, DONE, UNKNOWN, VIOLATED, Result
-
-# Releases also offered the names of `rayrdma.terminal` here.
-__all__ = ["COLOURS", "REDIRECTED_WIDTH_COLUMNS", "console", "grid", "print_indented", "show_facts", "show_result"]
 
 COLOURS = {DECIDED: "green", DONE: "green", VIOLATED: "red", BLOCKED: "yellow", UNKNOWN: "yellow"}
 MAX_NAMED_CHECKS = 3

@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from rayrdma.laboratory.checks.model import MODEL, disjoint_permissions
-from rayrdma.laboratory.checks.outcome import OUTCOME, agreement, termination, validity
+from rayrdma.laboratory.checks.outcome import OUTCOME, termination
+from rayrdma.model.consensus import agreement, validity
 from rayrdma.model.operations import CHANGE_PERMISSION, COMPARE_AND_SWAP, READ, READ_REGION, WRITE
 from rayrdma.model.outcomes import ACK, NAK
 from rayrdma.model.permissions import Permission

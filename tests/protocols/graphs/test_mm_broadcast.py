@@ -9,12 +9,12 @@ from collections.abc import Iterable
 import pytest
 
 from rayrdma.clusters.topology import make_topology
-from rayrdma.laboratory.checks.outcome import agreement
 from rayrdma.laboratory.faults.behaviour import Behaviour
 from rayrdma.laboratory.faults.byzantine.generic import Equivocate, SelectiveSilence, Silent
 from rayrdma.laboratory.faults.plan import Byzantine
 from rayrdma.laboratory.mutants.mutant import Mutant
 from rayrdma.laboratory.simulator.schedule import Constant
+from rayrdma.model.consensus import agreement
 from rayrdma.model.graph import Graph, complete
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Value

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rayrdma.laboratory.checks.outcome import agreement
+from rayrdma.model.consensus import agreement
 from tests.mutation import SeededMutant
 
 from .mutants import MUTANTS

@@ -20,7 +20,7 @@ from rayrdma.laboratory.simulator.explore.shrink import shrink
 from rayrdma.model.errors import UsageError
 from rayrdma.model.protocol import Protocol
 
-from .exploration import Found, Wrong, replace_removed_options, unreached_goals
+from .exploration import Found, Wrong, unreached_goals
 from .system import choose_shape
 
 if TYPE_CHECKING:
@@ -97,7 +97,6 @@ def explore_all(
         UsageError: an argument is invalid, or the protocol never terminates.
     """
     protocol_class = resolve(protocol) if isinstance(protocol, str) else check_protocol(protocol)
-    _, faults = replace_removed_options("exhaustive", faults)
     check_kinds(faults)
     if protocol_class.clients:
         raise UsageError(

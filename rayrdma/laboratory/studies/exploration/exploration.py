@@ -6,7 +6,6 @@ A *schedule* is one order of a simulated run's events and faults. A *finding* is
 from __future__ import annotations
 
 import re
-import sys
 import time
 from collections.abc import Callable, Container, Sequence
 from contextlib import AbstractContextManager, nullcontext
@@ -48,7 +47,6 @@ if TYPE_CHECKING:
 
 PLAY_FILE = "play.txt"
 """The name of the file, in a run folder, that holds the failing schedule as editable text."""
-RACE = "permission-race"
 SHRINK_TIMEOUT_S = 30.0
 """The total time limit for shrinking the failing schedules that a search found."""
 
@@ -145,21 +143,6 @@ class Exploration(Found, frozen=True, kw_only=True):
     hint: str | None = None
 
 
-def replace_removed_options(strategy: str, faults: Sequence[str]) -> tuple[str, list[str]]:
-    """Return the strategy and fault kinds without the options that only earlier releases had.
-
-    The strategy ``pct`` becomes ``swarm``, and the fault kind `RACE` is dropped. Each change prints a notice on stderr.
-    """
-    if strategy == "pct":
-        print("--strategy pct was removed; using swarm, which finds the same bugs sooner", file=sys.stderr)
-        strategy = "swarm"
-    if RACE in faults:
-        print(
-            f"{RACE} is no longer a fault kind and is ignored: swarm already covers competing leaders", file=sys.stderr
-        )
-    return strategy, [kind for kind in faults if kind != RACE]
-
-
 def explore(
     protocol: str | type[Protocol],
     budget: str = "60s",
@@ -193,7 +176,6 @@ def explore(
         EnvironmentProblem: Ray cannot be started or reached.
     """
     check_choice("engine", engine, ENGINES)
-    strategy, faults = replace_removed_options(strategy, faults)
     checked = resolve(protocol) if isinstance(protocol, str) else check_protocol(protocol)
     if byzantine:
         faults = [*(kind for kind in faults if kind != BYZANTINE), _attacks(checked, byzantine, engine)]

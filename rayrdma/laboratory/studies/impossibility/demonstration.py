@@ -14,7 +14,6 @@ import msgspec
 from rich.console import Console
 from rich.text import Text
 
-from rayrdma.laboratory.checks.outcome import agreement
 from rayrdma.laboratory.inputs.reference import check_protocol, resolve
 from rayrdma.laboratory.inputs.scenario import Scenario, check_size
 from rayrdma.laboratory.results.finding import record_finding
@@ -24,6 +23,7 @@ from rayrdma.laboratory.simulator.engine import simulate
 from rayrdma.laboratory.simulator.explore.hunt import Finding
 from rayrdma.laboratory.simulator.explore.shrink import shrink
 from rayrdma.laboratory.simulator.explore.solo import hold_back
+from rayrdma.model.consensus import agreement
 from rayrdma.model.errors import ProtocolError, UsageError
 from rayrdma.model.operations import COMPARE_AND_SWAP
 from rayrdma.model.outcomes import NAK

@@ -310,7 +310,6 @@ def test_its_status_is_shown(on_ray: str, tally: Handle, capsys: pytest.CaptureF
     assert main(["status", "--json", "--wait", "healthy"]) == 0
     (status,) = json.loads(capsys.readouterr().out)
     assert (status["memories"], sum(map(bool, status["replicas"].values())), status["may_lose"]) == (3, 3, 0)
-    assert main(["status", "--wait", "whole"]) == 0  # the former name
     assert main(["status", "nobody"]) == 64
     assert capsys.readouterr().err == "rayrdma: no actor is named 'nobody'. Existing actors: tally\n"
 

@@ -38,7 +38,7 @@ def test_json_is_the_result_and_nothing_else(rayrdma: Command) -> None:
     assert finished.json["verdict"] == "decided"
     assert finished.json["decided_own"] == 300
     assert finished.json["phase_seconds"]
-    assert finished.json["versions"]["numba"]
+    assert finished.json["versions"]["numpy"]
 
 
 def test_a_blocked_run_says_why(rayrdma: Command) -> None:
