@@ -376,7 +376,7 @@ def replay(file: Path | str, storage: Path | str | None = None) -> Result:
     with Recording(scenario, "sim", storage) as recording, explain_changed_log(file, recorded):
         try:
             for simulated in simulate(scenario, recorded.choices):
-                recording.add(simulated.observation, simulated.quiescent, simulated.choices)
+                recording.add(simulated.observation, simulated.is_over, simulated.choices)
                 recording.never_struck = simulated.never_struck
                 digest.update(encode_trace(list(simulated.observation.trace)))
         except UsageError as error:
@@ -415,7 +415,7 @@ def _run_simulated(scenario: Scenario, recording: Recording, progress: Progress 
     for simulated in simulate(scenario):
         if recording.rounds == 0 and _has_user_code(scenario):
             _check_deterministic(scenario, simulated)
-        decided = recording.add(simulated.observation, simulated.quiescent, simulated.choices)
+        decided = recording.add(simulated.observation, simulated.is_over, simulated.choices)
         recording.never_struck = simulated.never_struck
         _report_progress(progress, recording)
         if not decided:

@@ -46,10 +46,14 @@ def agreement(observation: Outcome) -> Violation | None:
     return None
 
 
+def decides_requests(observation: Outcome) -> bool:
+    """Return whether the run is a log with clients, whose slots hold their requests and not the inputs."""
+    return bool(observation.protocol.clients) and any(decided.slot for decided in observation.decisions)
+
+
 def validity(observation: Outcome) -> Violation | None:
     """Check that each decided value was proposed by some process. Runs with Byzantine processes are exempt."""
-    # A log decides batches of client requests, not inputs. The linearizability check covers those.
-    if observation.byzantine or observation.protocol.clients:
+    if observation.byzantine or decides_requests(observation):
         return None
     proposed = {ENCODE(value) for value in observation.inputs}
     for decided in observation.decisions:

@@ -62,6 +62,7 @@ class Process(WaitContext):
         graph: the shared-memory graph, in which process p owns memory p; None if the run has no graph.
         reach: the memories that this process may access: its own and its neighbours' in a graph, otherwise all.
         decision: the value that this process decided last, or None.
+        decided_before_restart: whether an earlier incarnation has made the process's single decision.
         slot: the log slot of the last decision; 0 for a protocol that decides only once.
         decision_depth: the causal depth of the last decision, in delays.
         sends: the message types that the protocol declares, which `send` enforces; None allows any type.
@@ -70,8 +71,8 @@ class Process(WaitContext):
     # Use slots, because CPython's lookups are slow on an object with more than 30 entries in its __dict__.
     __slots__ = (
         "__dict__", "_arrivals", "_depositions", "_elections", "_inbox", "_leading", "_outstanding", "_posted",
-        "_queued", "_receivers", "_seed", "decided", "decision", "decision_depth", "graph", "memories", "observed",
-        "reach", "regions", "restarts", "sends", "slot", "steps_locally",
+        "_queued", "_receivers", "_seed", "decided", "decided_before_restart", "decision", "decision_depth", "graph",
+        "memories", "observed", "reach", "regions", "restarts", "sends", "slot", "steps_locally",
     )  # fmt: skip
 
     def __init__(
@@ -84,7 +85,7 @@ class Process(WaitContext):
         self.reach = reachable_memories(graph, id, memories)
         self.regions = regions
         self._seed = seed
-        self.decided = False
+        self.decided = self.decided_before_restart = False
         self.slot = 0
         self.restarts = 0
         self.steps_locally = False  # whether reads and writes of its own memory take no delay
@@ -441,6 +442,7 @@ class Process(WaitContext):
         """
         self.restarts += 1
         self.stable = self.stable.first(writes)
+        self.decided_before_restart |= self.decided and not self.slot
         self.decided, self.decision, self.slot = False, None, 0
         self._inbox, self._receivers, self._elections, self._depositions = {}, [], [], []
         self._queued = [None] * len(self.memories)

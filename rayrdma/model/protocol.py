@@ -53,11 +53,13 @@ class Protocol(ABC):
         byzantine: whether the protocol's guarantees hold with Byzantine processes.
         decides: whether the processes decide a value. Those of a register protocol do not; they return, or set
             ``settled``, when they finish.
-        recovers: whether a crashed process may restart, keeping only what it wrote to ``process.stable``.
+        recovers: whether a crashed process may restart, keeping only what it wrote to ``process.stable``. It must then
+            finish like any other process.
         clients: how many of the processes (those with the highest ids) only send requests and never lead.
         goes_on: whether a process keeps running after it decides, to help the others. A round then ends when every
             correct process has decided or is ``settled``.
-        settled: whether this process knows that it will never decide.
+        settled: set this if the process has finished without a single decision and keeps running: it knows that it will
+            never decide, or it has decided its last slot.
         rounds_taken: how many rounds of a randomised protocol this process has started; 0 if the protocol does not
             count rounds.
         sets: the number of equally sized sets into which the memories are divided, each with consecutive ids.
@@ -97,9 +99,11 @@ class Protocol(ABC):
         """Return the most failures among ``n`` processes and ``m`` memories with which all correct processes decide.
 
         The default is a minority of the memories (none in a shared-memory graph), and the largest number of processes f
-        with n > (``usual_processes`` - 1) f. With the default ``usual_processes``, that is a minority too.
+        with n > (``usual_processes`` - 1) f. With the default ``usual_processes``, that is a minority too. ``n``
+        includes the clients, which the default does not count.
         """
-        return Failures((n - 1) // max(1, cls.usual_processes - 1), 0 if cls.needs_graph else max(0, m - 1) // 2)
+        processes = (n - cls.clients - 1) // max(1, cls.usual_processes - 1)
+        return Failures(processes, 0 if cls.needs_graph else max(0, m - 1) // 2)
 
     @abstractmethod
     async def propose(self, value: Value) -> None:
@@ -144,20 +148,20 @@ def _call_class_hook(protocol: type[Protocol], what: str, *arguments: int) -> ob
 
 
 def tolerated_failures(protocol: type[Protocol], n: int, m: int) -> Failures:
-    """Return ``protocol.tolerates(n, m)``, validated and capped at ``n`` processes and ``m`` memories.
+    """Return ``protocol.tolerates(n, m)``, validated and capped at the memories and the non-client processes.
 
     Raises:
         ProtocolError: the method failed, or did not return `Failures` with non-negative integers.
     """
     result: object = _call_class_hook(protocol, "tolerates", n, m)
     # If n is 0, a formula such as n - 1 gives -1. Allow that, so that `tolerates` need not handle this case.
-    minimum = min(0, n - 1)
+    minimum = min(0, n - protocol.clients - 1)
     if not isinstance(result, Failures) or not all(isinstance(count, int) and count >= minimum for count in result):
         raise ProtocolError(
             f"{protocol.name}.tolerates() returned {result!r}; "
             "return rayrdma.Failures(processes=..., memories=...) with non-negative integers"
         )
-    return Failures(min(result.processes, n), min(result.memories, m))
+    return Failures(min(result.processes, n - protocol.clients), min(result.memories, m))
 
 
 def read_message(protocol: type[Protocol], data: bytes | msgspec.Raw) -> Record | None:

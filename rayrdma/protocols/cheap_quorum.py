@@ -214,7 +214,6 @@ class CheapQuorum(Protocol):
     async def abort(self, value: Value, evidence: Evidence) -> None:
         """Record the abort and wait forever. A composed protocol overrides this method to start its backup."""
         self.process.note("abort", (value, evidence))
-        self.settled = True
         aborted = Aborted(self.process)
         aborted.value = value
         await aborted

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from rayrdma.laboratory.log_harness.replicated_log import ReplicatedLog
 from rayrdma.model.operations import CHANGE_PERMISSION, COMPARE_AND_SWAP, WRITE
 from rayrdma.model.outcomes import NAK
 from rayrdma.model.permissions import exclusive_write_to_caller, static
@@ -43,11 +44,11 @@ def goals_of(protocol: type[Protocol]) -> list[str]:
     goals = []
     if protocol.elects:
         goals.append(LEADER_CHANGED)
-    if protocol.clients:
+    if issubclass(protocol, ReplicatedLog):
         goals += replicated_log.GOALS
         if protocol.sets > 1:
             goals += replicated_log.MOVING_GOALS
-    elif protocol.decides and not protocol.binary:
+    elif protocol.decides and not (protocol.binary or protocol.clients):
         goals.append(ADOPTED)
     if regions:
         goals.append(OUTLIVED)
@@ -80,7 +81,9 @@ def goals_met(observation: Observation) -> set[str]:
     if observation.trace is not None:
         demanded = demanded_goals(observation.protocol)
         goals.update(name for name, check in demanded.items() if call_check(check.is_reached, observation))
-    return goals | replicated_log.replay_log(observation).goals if observation.protocol.clients else goals
+    if issubclass(observation.protocol, ReplicatedLog):
+        goals |= replicated_log.replay_log(observation).goals
+    return goals
 
 
 def _goals_in_trace(observation: Observation) -> Iterator[str]:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
 from rayrdma.model.consensus import CONSENSUS
+from rayrdma.model.finishing import RETURNED
 
 from .observation import Check, Observation, Violation
 
@@ -24,8 +25,13 @@ def termination(observation: Observation) -> Violation | None:
     No problem includes this check, because a run with more faults than the protocol tolerates is allowed to block.
     """
     for process, wait in blocked(observation).items():
-        return Violation("termination", f"p{process} never decides: it waits for ever ({wait})")
+        return Violation("termination", describe_blocked(process, wait))
     return None
+
+
+def describe_blocked(process: int, wait: str) -> str:
+    """Describe an entry of `Observation.undecided` as a violation."""
+    return f"p{process} {wait}" if wait == RETURNED else f"p{process} never decides: it waits for ever ({wait})"
 
 
 @dataclass(frozen=True)

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any, NamedTuple
 
 from rayrdma.laboratory.log_harness.replicated_log import ReplicatedLog
-from rayrdma.model.consensus import validity
+from rayrdma.model.consensus import decides_requests, validity
 from rayrdma.model.errors import ProtocolError
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.tasks import describe_protocol_error
@@ -187,7 +187,7 @@ def _why_not_run(check: Check, observation: Observation, is_declared: bool) -> s
     protocol = observation.protocol
     if check is validity and observation.byzantine:
         return "a Byzantine process may propose any value"
-    if check is validity and protocol.clients:
+    if check is validity and decides_requests(observation):
         return "a log decides requests, not inputs"
     if observation.trace is None and needs_trace(check) and not (is_declared or check in CLIENTS):
         return observation.unknown.get("trace", "the run was not traced")

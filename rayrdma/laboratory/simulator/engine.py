@@ -12,15 +12,17 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from rayrdma.laboratory.checks.ending import ends_when_finished
 from rayrdma.laboratory.checks.observation import Observation
+from rayrdma.laboratory.checks.registry import has_invariants
 from rayrdma.laboratory.faults.network import Network
-from rayrdma.laboratory.faults.plan import Crash, Partition, Pause, Restart
+from rayrdma.laboratory.faults.plan import Fault, Restart
 from rayrdma.laboratory.inputs.event_limit import EVENT_LIMIT
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.errors import UsageError
 
 from .kernel import Kernel
-from .run import fault_had_effect, observe
+from .run import fault_had_effect, observe, round_is_over
 from .schedule import Adversary, Constant, Jitter, OmegaOutput, PartitionedSchedule, Recorded, Recorder, Schedule
 from .stepper import ReplayChoices, ScriptedOmega, Stepper
 from .watchdog import Watchdog
@@ -38,6 +40,8 @@ class Choices(msgspec.Struct, frozen=True, omit_defaults=True):
         order: if a chooser picked the events one by one, the position that it picked each time; all delays are then 1.
             None if the delays decided the order.
         events: the maximum number of events in the round.
+        holds_restarts: whether a restart during a pause takes effect at its end. Files up to 0.5.0 lack this field,
+            and skip such a restart.
     """
 
     delays: list[int]
@@ -46,6 +50,7 @@ class Choices(msgspec.Struct, frozen=True, omit_defaults=True):
     detection: int
     order: list[int] | None = None
     events: int = EVENT_LIMIT
+    holds_restarts: bool = False
 
     def schedule(self) -> Schedule:
         if self.order is not None:
@@ -59,16 +64,21 @@ class SimulatedRound(msgspec.Struct, frozen=True):
     Attributes:
         observation: the `Observation` that the checks inspect.
         choices: the recording from which the round can be replayed.
-        quiescent: True if the round ended because no event was left, False if it hit the event limit.
+        is_over: False if the round was cut short by the event limit.
         events: the number of events that were handled.
-        never_struck: the crashes, restarts, pauses and partitions that had no effect in this or any earlier round.
+        never_struck: the faults that had no effect in this or any earlier round.
     """
 
     observation: Any
     choices: Choices
-    quiescent: bool
+    is_over: bool
     events: int
-    never_struck: list[Crash | Partition | Pause | Restart]
+    never_struck: list[Fault]
+
+
+def has_restarts(scenario: Scenario) -> bool:
+    """Return whether a scenario has restarts, so that its recording must say how they combine with pauses."""
+    return any(isinstance(fault, Restart) for fault in scenario.faults)
 
 
 def make_schedule(scenario: Scenario, round: int) -> Schedule:
@@ -115,7 +125,9 @@ def simulate(
         by: the schedule to use instead of the one that the scenario names. Ignored if ``recorded`` is given.
     """
     world, network = World(), Network(scenario.faults)
-    missing = [fault for fault in scenario.faults if isinstance(fault, Crash | Partition | Pause | Restart)]
+    missing = list(scenario.faults)
+    # The invariants of a built-in protocol are also checked on what follows the end of its round.
+    until_finished = ends_when_finished(scenario.protocol) and not has_invariants(scenario.protocol)
     for round in range(scenario.rounds):
         if recorded is None:
             schedule = by or make_schedule(scenario, round)
@@ -128,15 +140,20 @@ def simulate(
         recorder = Recorder(schedule)
         stepped = recorded is not None and recorded[round].order is not None
         kernel = create_kernel(Stepper if stepped else Kernel, scenario, recorder, round, world)
+        kernel.holds_restarts = has_restarts(scenario) if recorded is None else recorded[round].holds_restarts
         with Watchdog(), closing(kernel):
             if recorded is not None and isinstance(kernel, Stepper):
                 choices = recorded[round]
                 kernel.run_with_chooser(ReplayChoices(choices.order or ()), choices.events)
             else:
                 limit = scenario.event_limit if recorded is None else recorded[round].events
-                kernel.run(limit)
+                kernel.run(limit, until_finished and recorded is None)
+                if not kernel.quiescent:  # a replay stops at the same event
+                    limit = kernel.events
                 leaderships = list(recorder.leaderships())
-                choices = Choices(recorder.delays, leaderships, recorder.stabilises, recorder.detection, events=limit)
+                omega = leaderships, recorder.stabilises, recorder.detection
+                choices = Choices(recorder.delays, *omega, events=limit, holds_restarts=kernel.holds_restarts)
             observation: Observation = observe(kernel)
             missing = [fault for fault in missing if not fault_had_effect(fault, kernel)]
-        yield SimulatedRound(observation, choices, kernel.quiescent, kernel.events, missing)
+            is_over = round_is_over(kernel)
+        yield SimulatedRound(observation, choices, is_over, kernel.events, missing)

@@ -107,6 +107,9 @@ class FaultInjector:
         held, process.held = process.held, None
         if self._timeline.trace is not None:
             self._timeline.trace.append(Resumed(self._timeline.now, process.id))
+        restarts, process.held_restarts = process.held_restarts, []
+        for restart, restart_fault in restarts:
+            restart(restart_fault)
         process._omega_changed()
         process.run_ready()
         for handler, argument in held:
@@ -146,6 +149,7 @@ class FaultInjector:
             and self._count_triggers(loss.at, f"p{process} at a memory", memory)
         ):
             self._world.deaf.add((process, memory))
+            self._world.struck.add(loss)
         return loss is None or (process, memory) not in self._world.deaf
 
     def _count_triggers(self, after: After, whose: str, number: int) -> bool:
@@ -157,7 +161,10 @@ class FaultInjector:
     def skewed_duration(self, process: int, duration: float) -> float:
         """Return how long a timer of ``duration`` takes in virtual time, given the process's clock skew."""
         skew = self._skews.get(process)
-        return duration if skew is None or self._timeline.now >= skew.until else duration / skew.rate
+        if skew is None or self._timeline.now >= skew.until:
+            return duration
+        self._world.struck.add(skew)
+        return duration / skew.rate
 
 
 def create_byzantine_behaviours(

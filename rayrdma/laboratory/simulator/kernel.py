@@ -8,7 +8,7 @@ A memory operation issued at time t takes effect at t + d1, and its response arr
 after one delay d. When a process crashes, the effects of its operations stay in the heap, because an operation that was
 already issued may still take effect. A crashed memory never responds.
 
-A run is *blocked* if no event is left and a live process has not decided. That verdict is a proof for this schedule,
+A run is *blocked* if no event is left and a live process has not finished. That verdict is a proof for this schedule,
 not a timeout.
 
 A *watch* lets a process sleep until a memory changes. The *depth* of an operation or a message is the number of delays
@@ -26,6 +26,7 @@ from typing import Any
 from rayrdma.laboratory.faults.plan import Byzantine, Crash, Fault, Restart
 from rayrdma.laboratory.inputs.event_limit import EVENT_LIMIT
 from rayrdma.model.errors import ProtocolError
+from rayrdma.model.finishing import describe_unfinished, has_finished
 from rayrdma.model.graph import Graph
 from rayrdma.model.memory import Memory
 from rayrdma.model.operations import (
@@ -65,7 +66,12 @@ class Kernel(Engine):
         graph: the shared-memory graph that limits which process can access which memory. None allows all accesses.
         world: the state that earlier instances left, such as the time and past crashes. None starts afresh.
         trace: whether to record a trace of the events.
+
+    Attributes:
+        holds_restarts: whether a restart during a pause takes effect at its end. Replay files up to 0.5.0 skip it.
     """
+
+    holds_restarts = True
 
     def __init__(
         self,
@@ -120,6 +126,7 @@ class Kernel(Engine):
             process.steps_locally = protocol.steps_locally and graph is not None
         self._protocols = [create_protocol(protocol, process) for process in self.processes]
         self._started: dict[int, Task[Any]] = {}
+        self._last_awaited = 0
         self._behaviours = create_byzantine_behaviours(self.world, protocol, self.processes, faults, seed)
         self._omega = SimulatedOmega(self, schedule, self.processes)
         self._faults = FaultInjector(self, self._omega, self.processes, faults)
@@ -127,16 +134,18 @@ class Kernel(Engine):
             if isinstance(fault, Restart) and fault.at >= self.now:
                 self.at(math.ceil(fault.at), FAULT, self._restart, fault)
 
-    def run(self, event_limit: int = EVENT_LIMIT) -> None:
+    def run(self, event_limit: int = EVENT_LIMIT, until_finished: bool = False) -> None:
         """Start every live process, and handle events until none is left or ``event_limit`` is reached.
 
+        Args:
+            until_finished: whether to stop as soon as every live, correct process has finished.
         Raises:
             ProtocolError: the protocol broke a rule of the model.
         """
         self._begin()
         heap = self._heap
         events = 0
-        while heap and events < event_limit:
+        while heap and events < event_limit and not (until_finished and self.all_finished()):
             key, _, handler, argument = heappop(heap)
             self.now = key >> 2
             handler(argument)
@@ -175,23 +184,29 @@ class Kernel(Engine):
         return not self._heap
 
     def undecided(self) -> list[SimulatedProcess]:
-        """Return the live, correct processes that have not finished.
+        """Return the live, correct processes that have not finished."""
+        return [process for process in self.processes if self._is_awaited(process)]
 
-        Normally a process has finished when it has decided. If the protocol has clients or makes no decisions, a
-        process has finished when it is `settled`, and in the second case also when it has returned. Restarted processes
-        are never returned: they may find that all others are done, so they need not decide.
-        """
-        live = (process for process in self.processes if not (process.crashed or process.byzantine or process.restarts))
-        if self.protocol.clients:
-            return [process for process in live if not self.settled(process.id)]
-        undecided = [process for process in live if not process.decided]
-        if self.protocol.decides:
-            return undecided
-        return [process for process in undecided if not (self.settled(process.id) or self._started[process.id].done)]
+    def all_finished(self) -> bool:
+        """Return whether `undecided` is empty. Asking after every event takes constant time on average."""
+        processes = self.processes
+        for _ in processes:
+            if self._is_awaited(processes[self._last_awaited]):
+                return False
+            self._last_awaited = (self._last_awaited + 1) % len(processes)
+        return True
 
-    def settled(self, process: int) -> bool:
-        """Return whether the process knows that it will never decide, so that it does not count as blocked."""
-        return self._protocols[process].settled
+    def _is_awaited(self, process: SimulatedProcess) -> bool:
+        return not (process.crashed or process.byzantine or self.has_finished(process.id))
+
+    def has_finished(self, process: int) -> bool:
+        """Return whether a process has finished. One that has crashed may have finished before."""
+        main = self._started.get(process)
+        return has_finished(self._protocols[process], main is not None and main.done)
+
+    def waits(self) -> dict[int, str]:
+        """Return what keeps each process in `undecided` from finishing."""
+        return {process.id: describe_unfinished(self._started[process.id]) for process in self.undecided()}
 
     def rounds_taken(self) -> int:
         """Return the highest round of a randomised protocol that any deciding process reached, or 0."""
@@ -323,10 +338,15 @@ class Kernel(Engine):
     # Event handlers
 
     def _restart(self, fault: Restart) -> None:
-        """Restart a process with only its stable storage. Skip a process that is crashed, Byzantine or paused."""
+        """Restart a process with only its stable storage. A paused process restarts when it resumes."""
         process = self.processes[fault.process]
-        if process.crashed or process.byzantine or process.held is not None:
+        if process.crashed or process.byzantine:
             return
+        if process.held is not None:
+            if self.holds_restarts:
+                process.held_restarts.append((self._restart, fault))
+            return
+        self.world.struck.add(fault)
         self._started[process.id].fence()
         process.restart(fault.writes)
         if self.trace is not None:

@@ -5,10 +5,21 @@ from __future__ import annotations
 import math
 from functools import partial
 
+from rayrdma.laboratory.checks.ending import is_over
 from rayrdma.laboratory.checks.observation import Observation
 from rayrdma.laboratory.costs import count_trace
-from rayrdma.laboratory.faults.plan import After, Crash, Partition, Pause, Restart
-from rayrdma.model.trace import Crashed, Event, LeaderChanged, Paused, Restarted, Resumed
+from rayrdma.laboratory.faults.plan import (
+    After,
+    Byzantine,
+    ClockSkew,
+    Crash,
+    Fault,
+    LostCompletion,
+    Partition,
+    Pause,
+    Restart,
+)
+from rayrdma.model.trace import Crashed, Event, LeaderChanged, Paused, Resumed
 
 from .kernel import Kernel
 
@@ -21,7 +32,6 @@ def observe(kernel: Kernel) -> Observation:
     """Return the `Observation` of a finished kernel, which the checks take as input."""
     at_rest = kernel.quiescent and 2 * len(kernel.world.dead_memories) < len(kernel.memories)
     up = [process.id for process in kernel.processes if not (process.crashed or process.byzantine)]
-    blocked = {process.id: process.current.waiting_for() for process in kernel.undecided()}
     trace = None if kernel.trace is None else tuple(kernel.trace)
     byzantine = frozenset(process.id for process in kernel.processes if process.byzantine)
     signatures = kernel.signatures()
@@ -36,7 +46,7 @@ def observe(kernel: Kernel) -> Observation:
         graph=kernel.graph,
         inputs=kernel.inputs,
         decisions=tuple(kernel.decisions),  # a tuple, so that a check cannot modify it
-        undecided=blocked if kernel.quiescent else {},
+        undecided=kernel.waits() if kernel.quiescent else {},
         trace=trace,
         byzantine=byzantine,
         survivors=frozenset(up if at_rest else ()),
@@ -50,24 +60,31 @@ def observe(kernel: Kernel) -> Observation:
     )
 
 
-def fault_had_effect(fault: Crash | Partition | Pause | Restart, kernel: Kernel) -> bool:
+def round_is_over(kernel: Kernel) -> bool:
+    """Return whether a kernel has stopped because its round was over, and not because of a limit."""
+    return is_over(kernel.protocol, at_rest=kernel.quiescent, all_finished=kernel.all_finished())
+
+
+def fault_had_effect(fault: Fault, kernel: Kernel) -> bool:
     """Return whether a fault affected this run. One that came after the protocol had finished did not."""
     trace = kernel.trace or []
+    if isinstance(fault, Byzantine):
+        return True
+    if isinstance(fault, Restart | LostCompletion | ClockSkew):
+        return fault in kernel.world.struck
     if isinstance(fault, Partition):
         return any(fault.at <= event.time < fault.until and not isinstance(event, BACKGROUND_EVENTS) for event in trace)
     position = next((index for index, event in enumerate(trace) if _is_event_of_fault(fault, event)), None)
     if isinstance(fault, Crash):
         if position is None:  # the crash never happened, or happened in an earlier instance
             return fault.process in kernel.world.dead_processes or fault.memory in kernel.world.dead_memories
-        decided = fault.process is None or kernel.processes[fault.process].decided
-        if isinstance(fault.at, After) or kernel.undecided() or not decided:
+        had_finished = fault.process is None or kernel.has_finished(fault.process)
+        if isinstance(fault.at, After) or not (had_finished and kernel.all_finished()):
             return True
     return position is not None and any(not isinstance(event, BACKGROUND_EVENTS) for event in trace[position:])
 
 
-def _is_event_of_fault(fault: Crash | Pause | Restart, event: Event) -> bool:
-    if isinstance(fault, Restart):
-        return isinstance(event, Restarted) and (event.process, event.time) == (fault.process, math.ceil(fault.at))
+def _is_event_of_fault(fault: Crash | Pause, event: Event) -> bool:
     if isinstance(fault, Crash):
         party = ("process", fault.process) if fault.memory is None else ("memory", fault.memory)
         return isinstance(event, Crashed) and (event.what, event.number) == party

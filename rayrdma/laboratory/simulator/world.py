@@ -10,6 +10,7 @@ from heapq import heappush
 from typing import Any
 
 from rayrdma.laboratory.faults.behaviour import CollusionPlan
+from rayrdma.laboratory.faults.plan import Fault
 from rayrdma.model.trace import Event
 
 FAULT, EFFECT, DELIVERY = 0, 1, 2
@@ -25,6 +26,7 @@ class World:
         dead_processes, dead_memories: the ids of the processes and memories that have crashed.
         deaf: (process, memory) pairs in which the process no longer receives the memory's responses.
         counts: operation counts, for faults that trigger after the k-th operation.
+        struck: the restarts, lost completions and clock skews that have taken effect.
         plan: the plan that the Byzantine processes share. It includes what they saw in earlier instances.
     """
 
@@ -33,6 +35,7 @@ class World:
     dead_memories: set[int] = field(default_factory=set)
     deaf: set[tuple[int, int]] = field(default_factory=set)
     counts: dict[tuple[str, int, str], int] = field(default_factory=dict)
+    struck: set[Fault] = field(default_factory=set)
     plan: CollusionPlan | None = None
 
 

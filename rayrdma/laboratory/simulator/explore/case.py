@@ -6,23 +6,26 @@ that names a leader to each process. It may be wrong until it *stabilises*.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from functools import partial
 
 from rayrdma.laboratory.checks.goals import goals_met
 from rayrdma.laboratory.checks.observation import Observation, Violation
-from rayrdma.laboratory.checks.outcome import OUTCOME, blocked
-from rayrdma.laboratory.checks.registry import CheckFailed, check, declared_checks, has_invariants, must_come_to_rest
+from rayrdma.laboratory.checks.outcome import blocked, describe_blocked, must_terminate
+from rayrdma.laboratory.checks.registry import CheckFailed, check, declared_checks, has_invariants
 from rayrdma.laboratory.faults.misfit import BehaviourMisfit
-from rayrdma.laboratory.faults.plan import Crash, LostCompletion
+from rayrdma.laboratory.faults.plan import Crash, Fault, LostCompletion
 from rayrdma.laboratory.inputs.scenario import Scenario
-from rayrdma.laboratory.simulator.engine import Choices, create_kernel
+from rayrdma.laboratory.log_harness.replicated_log import ReplicatedLog
+from rayrdma.laboratory.simulator.engine import Choices, create_kernel, has_restarts
 from rayrdma.laboratory.simulator.process import SimulatedProcess
-from rayrdma.laboratory.simulator.run import observe
+from rayrdma.laboratory.simulator.run import fault_had_effect, observe, round_is_over
 from rayrdma.laboratory.simulator.schedule import OmegaOutput, Schedule
 from rayrdma.laboratory.simulator.stepper import Chooser, ReplayChoices, ScriptedOmega, Stepper, choose_first
 from rayrdma.laboratory.simulator.watchdog import Watchdog
+from rayrdma.model.consensus import CONSENSUS
 from rayrdma.model.errors import ProtocolError, ValueTooLarge
 from rayrdma.model.protocol import Protocol, tolerated_failures
 from rayrdma.model.trace import Event, encode_trace
@@ -46,7 +49,7 @@ def requires_termination(protocol: type[Protocol]) -> bool:
     Byzantine-tolerant consensus promises no decision after an adversarial schedule: its timeouts and broadcasts are
     bounded in number, and one process may stay a view ahead of the others.
     """
-    return not protocol.byzantine or tuple(protocol.problem) != OUTCOME
+    return not protocol.byzantine or tuple(protocol.problem) != CONSENSUS
 
 
 class TraceAwareChooser:
@@ -64,7 +67,7 @@ class _ShortRunStepper(Stepper):
 
     def decided(self, process: SimulatedProcess) -> None:
         super().decided(process)
-        if not (process.slot or self.undecided()) and (
+        if (not process.slot and self.all_finished()) and (
             len(self.numbers) >= MIN_SHORT_RUN_EVENTS or not has_invariants(self.protocol)
         ):
             self.event_limit = 0
@@ -113,26 +116,23 @@ class Case:
             if isinstance(error, CheckFailed) and declared_checks(self.scenario.protocol):
                 failure = error
             wrong = [Violation(PROTOCOL_ERROR_CHECK, str(error))]
-        # A protocol that keeps helping the others may never be quiescent, but has terminated once all have decided.
-        protocol = self.scenario.protocol
-        may_go_on = protocol.goes_on and not must_come_to_rest(protocol)
-        ends_at_decisions = observation is not None and (short or may_go_on)
-        ended = stepper.quiescent or (ends_at_decisions and not stepper.undecided())
-        choices = tuple(stepper.choices)
-        return CaseResult(choices, stepper.numbers, observation, tuple(wrong), goals, ended, misfit, failure)
+        ended = observation is not None and (round_is_over(stepper) or (short and stepper.all_finished()))
+        choices, has_struck = tuple(stepper.choices), partial(fault_had_effect, kernel=stepper)
+        return CaseResult(
+            choices, stepper.numbers, observation, tuple(wrong), goals, ended, misfit, failure, has_struck
+        )
 
     def _find_violations(self, stepper: Stepper, observation: Observation) -> list[Violation]:
         wrong = check(observation, model=self.scenario.seed % SEEDS_PER_MODEL_CHECK == 0)
         protocol = self.scenario.protocol
-        if not wrong and protocol.clients and not stepper.quiescent:
+        # The clients of a built-in log make a fixed number of requests, for which the limit of events is ample.
+        if not wrong and issubclass(protocol, ReplicatedLog) and not stepper.quiescent:
             wrong.append(Violation("termination", f"clients are still waiting after {stepper.events} events"))
         if not wrong and observation.undecided and requires_termination(protocol) and self._is_tolerated():
-            for process, wait in blocked(observation).items():
-                if not stepper.settled(process):
-                    message = f"p{process} never decides: it waits for ever ({wait})"
-                    if self.scenario.faults:
-                        message += f", although {protocol.name} claims to tolerate these failures"
-                    wrong.append(Violation("termination", message))
+            claim = f", although {protocol.name} claims to tolerate these failures" if self.scenario.faults else ""
+            wrong += (
+                Violation("termination", describe_blocked(*each) + claim) for each in blocked(observation).items()
+            )
         return wrong
 
     def _is_tolerated(self) -> bool:
@@ -160,6 +160,7 @@ class Case:
             ScriptedOmega.detection,
             order=list(choices),
             events=self.events,
+            holds_restarts=has_restarts(self.scenario),
         )
 
 
@@ -176,6 +177,7 @@ class CaseResult:
         ended: whether the run finished: no event was left, or all have decided in a short run or one that goes on.
         misfit: the error that aborted the run if a built-in Byzantine behaviour does not fit the protocol.
         failure: the error of a user's check, which ``wrong`` also lists. A search raises it.
+        has_struck: returns whether one of the scenario's faults affected the run.
     """
 
     choices: tuple[int, ...]
@@ -186,11 +188,14 @@ class CaseResult:
     ended: bool
     misfit: BehaviourMisfit | None = None
     failure: CheckFailed | None = None
+    has_struck: Callable[[Fault], bool] = field(default=lambda fault: False, compare=False, repr=False)
 
     @property
     def completed(self) -> bool:
-        """Whether the run ended without a process that is blocked."""
-        return self.ended and self.observation is not None and not blocked(self.observation)
+        """Whether the run ended without a process that is blocked, and with a decision if it needed one."""
+        if not self.ended or (observation := self.observation) is None or blocked(observation):
+            return False
+        return bool(observation.decisions) or not (observation.protocol.decides and must_terminate(observation))
 
     def lines(self) -> list[bytes]:
         """Return the trace and the violations as lines, for comparing two runs that should be identical."""

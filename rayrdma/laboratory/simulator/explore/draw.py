@@ -19,10 +19,12 @@ from rayrdma.laboratory.faults.plan import After, Byzantine, ClockSkew, Crash, F
 from rayrdma.laboratory.faults.tolerance import has_graph_tolerance, tolerance_on
 from rayrdma.laboratory.inputs.reference import resolve_behaviour
 from rayrdma.laboratory.inputs.scenario import Scenario
+from rayrdma.laboratory.log_harness.replicated_log import ReplicatedLog
 from rayrdma.laboratory.simulator.schedule import Adversary, Jitter, OmegaOutput, Schedule, Storm
 from rayrdma.laboratory.simulator.stepper import Chooser, choose_first
 from rayrdma.model.graph import Graph, complete, graph_from_edges
 from rayrdma.model.protocol import Failures, Protocol
+from rayrdma.model.regions import Value
 from rayrdma.protocols.mm_robust_paxos import MMRobustPaxos
 
 from .case import Case, CaseResult
@@ -77,7 +79,7 @@ MAX_FAULT_TIME_DELAYS = 100
 MAX_RUN_EVENTS = 2_000
 """The maximum number of events in a run of the usual size.
 
-Protocols with clients get ten times as many. So does `MMRobustPaxos`, in which each message of Paxos is a broadcast.
+The built-in logs get ten times as many. So does `MMRobustPaxos`, in which each message of Paxos is a broadcast.
 """
 FAULT_KIND_PROBABILITIES = {BYZANTINE: 0.75}
 """The probability that a seed enables a kind of fault, for the kinds that do not use the default of 0.5.
@@ -123,7 +125,7 @@ class Shape:
 
     def event_limit(self, protocol: type[Protocol]) -> int:
         """Return the maximum number of events in a run."""
-        is_long = protocol.clients or issubclass(protocol, MMRobustPaxos)
+        is_long = issubclass(protocol, ReplicatedLog | MMRobustPaxos)
         return self.events or MAX_RUN_EVENTS * (10 if is_long else 1) * self.growth(protocol)
 
 
@@ -137,10 +139,8 @@ def shapes_of(protocol: type[Protocol]) -> list[Shape]:
         return [Shape(n, n) for n in range(usual, usual + 3)]
     sizes = [usual] if protocol.byzantine else sorted({max(2, protocol.needs_processes), usual})
     sizes = [size + protocol.clients for size in sizes]
-    memories = [
-        size * protocol.sets for size in ((3,) if protocol.clients else (1, 3) if protocol.needs_memories else (0,))
-    ]
-    return [Shape(n, count) for n in sizes for count in memories]
+    memories = (3,) if issubclass(protocol, ReplicatedLog) else (1, 3) if protocol.needs_memories else (0,)
+    return [Shape(n, count * protocol.sets) for n in sizes for count in memories]
 
 
 @dataclass(frozen=True)
@@ -200,7 +200,7 @@ def draw(
     leaderships = list(_leaderships(rng, n) if protocol.elects else ())
     scenario = Scenario(
         protocol,
-        tuple(rng.randrange(2) if protocol.binary else f"v{process}" for process in range(shape.n)),
+        inputs_of(protocol, [rng.randrange(2) if protocol.binary else f"v{process}" for process in range(shape.n)]),
         memories,
         tuple(_faults(rng, protocol, shape, tolerance, enabled)),
         seed,
@@ -214,12 +214,13 @@ def draw(
         last + rng.randrange(1, MAX_FAULT_TIME_DELAYS),
         steps if events is None else min(steps, events),
     )
-    if protocol.clients and strategy == "swarm":
+    is_log = issubclass(protocol, ReplicatedLog)
+    if is_log and strategy == "swarm":
         storm = Storm(seed, shape.n, memories, leaders=n)
         faults = tuple(_long_running_faults(rng, tolerance, n, memories, enabled, storm.stabilises))
         return Draw(replace(case, scenario=replace(scenario, faults=faults)), choose_first, storm, enabled)
     # Each adversarial choice scans all pending events, so that period grows only with n.
-    length = rng.choice(ADVERSARIAL_PREFIX_EVENTS) * (4 if protocol.clients else 1) * math.isqrt(shape.growth(protocol))
+    length = rng.choice(ADVERSARIAL_PREFIX_EVENTS) * (4 if is_log else 1) * math.isqrt(shape.growth(protocol))
     match how:
         case "reigns":
             drawn = draw_reigns(rng, n, memories)
@@ -237,7 +238,7 @@ def draw(
             )
         case "views":
             faults = tuple(_faults_for_views(rng, scenario, enabled))
-            views = ViewChooser(f"views/{seed}", n, n - tolerance.processes, common_case(protocol, n))
+            views = ViewChooser(f"views/{seed}", shape.n, shape.n - tolerance.processes, common_case(protocol, shape.n))
             return Draw(replace(case, scenario=replace(scenario, faults=faults)), views, None, enabled)
         case "adversary":
             return Draw(
@@ -253,9 +254,15 @@ def draw(
     return Draw(case, AdversarialPrefix(_partition(rng, choose, shape, length, enabled), length), None, enabled)
 
 
+def inputs_of(protocol: type[Protocol], values: Sequence[Value]) -> tuple[Value, ...]:
+    """Return one of ``values`` for each process. If there are clients, only they have an input, as in any run."""
+    servers = len(values) - protocol.clients if protocol.clients else 0
+    return ("",) * servers + tuple(values[servers:])
+
+
 def changes_leaders_by_timeout(protocol: type[Protocol]) -> bool:
-    """Return whether the protocol can change leaders only by timeouts: it has no Omega, memories, graph or clients."""
-    return not (protocol.elects or protocol.needs_memories or protocol.needs_graph or protocol.clients)
+    """Return whether the protocol can change leaders only by timeouts: it has no Omega, memories or graph."""
+    return not (protocol.elects or protocol.needs_memories or protocol.needs_graph)
 
 
 def _faults_for_views(rng: random.Random, scenario: Scenario, kinds: Sequence[str]) -> Iterator[Fault]:
@@ -282,7 +289,7 @@ def _fault_kind_applies(kind: str, protocol: type[Protocol], shape: Shape, toler
         case "partition":
             return shape.n + shape.memories > 1
         case "restart":
-            return protocol.recovers and tolerance.processes > 0
+            return protocol.recovers
     return True
 
 

@@ -120,7 +120,7 @@ def hunt(
         NotGivingWay: a protocol step never yielded.
     """
     tally = Tally()
-    ends_at_decisions = protocol.byzantine and protocol.decides and not (protocol.clients or protocol.recovers)
+    ends_at_decisions = protocol.byzantine and protocol.decides and not protocol.recovers
     with Watchdog():  # one watchdog for all runs is cheaper than one for each
         for seed in seeds:
             drawn = draw(protocol, seed, strategy, kinds, shape, events)

@@ -336,7 +336,7 @@ def measure(bound: Bound, seeds: Sequence[int], progress: Callable[[], None] = l
         observation: Observation = simulated.observation
         checked = run_checks(observation)
         violations = [each.violation for each in checked if each.violation is not None]
-        verdict, reason = judge(observation, checked, simulated.quiescent)
+        verdict, reason = judge(observation, checked, simulated.is_over)
         verdicts[verdict] = verdicts.get(verdict, 0) + 1
         disagreed = any(violation.check == "agreement" for violation in violations)
         disagreements += disagreed

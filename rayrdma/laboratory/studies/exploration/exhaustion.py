@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from rayrdma.laboratory.checks.registry import demands_trace
 from rayrdma.laboratory.inputs.reference import check_protocol, resolve
+from rayrdma.laboratory.log_harness.replicated_log import ReplicatedLog
 from rayrdma.laboratory.simulator.explore.draw import EXPLORED_FAULT_KINDS, Shape, shapes_of
 from rayrdma.laboratory.simulator.explore.exhaustive.exhaust import ExhaustiveResult, exhaust, scenarios_of
 from rayrdma.laboratory.simulator.explore.exhaustive.system import Bounds
@@ -98,7 +99,7 @@ def explore_all(
     """
     protocol_class = resolve(protocol) if isinstance(protocol, str) else check_protocol(protocol)
     check_kinds(faults)
-    if protocol_class.clients:
+    if issubclass(protocol_class, ReplicatedLog):
         raise UsageError(
             f"{protocol_class.name} never ends, so it cannot be searched exhaustively; use another strategy"
         )

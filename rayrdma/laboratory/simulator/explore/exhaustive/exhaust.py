@@ -18,7 +18,7 @@ from rayrdma.laboratory.faults.tolerance import tolerance_on
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.laboratory.simulator.determinism import check_deterministic
 from rayrdma.laboratory.simulator.explore.case import Case, CaseResult
-from rayrdma.laboratory.simulator.explore.draw import Shape, behaviours_of
+from rayrdma.laboratory.simulator.explore.draw import Shape, behaviours_of, inputs_of
 from rayrdma.laboratory.simulator.explore.hunt import Finding
 from rayrdma.laboratory.simulator.schedule import OmegaOutput
 from rayrdma.laboratory.simulator.watchdog import Watchdog
@@ -162,7 +162,7 @@ def scenarios_of(protocol: type[Protocol], kinds: Sequence[str], shape: Shape) -
         for attack in attacks
         if attack is Silent or attack.attacks
     ]
-    values = tuple(process % 2 if protocol.binary else f"v{process}" for process in range(shape.n))
+    values = inputs_of(protocol, [process % 2 if protocol.binary else f"v{process}" for process in range(shape.n)])
     graph = (shape.graph or graph_from_edges(shape.n, pairwise(range(shape.n)))) if protocol.needs_graph else None
     return [Scenario(protocol, values, shape.memories, faults, graph=graph) for faults in (*byzantine_faults, ())]
 

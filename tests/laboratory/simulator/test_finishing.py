@@ -1,0 +1,180 @@
+"""Who has finished and when a round ends, in a single run and in a search."""
+
+import pytest
+
+import rayrdma
+from rayrdma import Crash, Experiment, Pause, Protocol, Record, Restart, RunConfig, Violation, explore
+from rayrdma.events import Noted
+from rayrdma.model.protocol import tolerated_failures
+
+
+class Word(Record):
+    number: int = 0
+
+
+class Plain(Protocol):
+    name = "plain"
+    messages = (Word,)
+    needs_memories = elects = False
+
+
+class BrokenRecovery(Plain):
+    recovers = True
+    gives_up = False
+
+    async def propose(self, value):
+        if self.process.stable.get("began"):
+            self.settled = self.gives_up
+            await self.process.receive(Word)
+        self.process.stable["began"] = True
+        await self.process.sleep(20)
+        self.process.decide("v0")
+
+
+class GivesUp(BrokenRecovery):
+    gives_up = True
+
+
+def test_a_process_that_hangs_after_its_restart_is_blocked():
+    result = Experiment(BrokenRecovery, faults=[Restart(0, 5)]).run()
+    assert (result.verdict, result.reason) == ("blocked", "p0 waits for a message Word")
+    found = explore(BrokenRecovery, 300, faults=["restart"])
+    assert found.verdict == "violated"
+    assert "never decides" in found.wrong[0]
+
+
+def test_a_restart_does_not_undo_a_decision():
+    assert Experiment(BrokenRecovery, faults=[Restart(0, 25)]).run().verdict == "decided"
+
+
+def test_a_settled_process_need_not_decide():
+    assert Experiment(GivesUp, faults=[Restart(0, 5)]).run().verdict == "decided"
+    assert explore(GivesUp, 300, faults=["restart"]).verdict == "done"
+
+
+class Returns(Plain):
+    async def propose(self, value):
+        if self.process.id:
+            self.process.decide("v0")
+
+
+def test_a_process_that_returns_without_a_decision_is_reported_as_that():
+    result = Experiment(Returns).run()
+    assert (result.verdict, result.reason) == ("blocked", "p0 returned without a decision")
+    assert explore(Returns, 20, faults=[]).wrong == ["termination: p0 returned without a decision"]
+
+
+class NobodyDecides(Plain):
+    async def propose(self, value):
+        self.settled = True
+
+
+def test_a_search_in_which_nobody_ever_decides_has_no_verdict():
+    assert Experiment(NobodyDecides).run().verdict == "blocked"
+    assert explore(NobodyDecides, 20).verdict == "unknown"
+
+
+class Heartbeats(Plain):
+    goes_on = True
+
+    async def propose(self, value):
+        process = self.process
+        await process.sleep(5)
+        process.decide("v0")
+        while True:
+            process.send((process.id + 1) % process.n, Word())
+            await process.receive(Word)
+            await process.sleep(10)
+
+
+def test_a_round_that_goes_on_ends_at_the_last_decision_and_replays(tmp_path):
+    result = Experiment(Heartbeats, run=RunConfig(rounds=2, storage=tmp_path)).run()
+    assert (result.verdict, result.costs.messages) == ("decided", 3)
+    again = rayrdma.replay(f"{result.folder}/replay.json")
+    assert (again.verdict, again.costs) == ("decided", result.costs)
+
+
+class Incarnations(Plain):
+    recovers = True
+    problem = ()
+
+    async def propose(self, value):
+        stable = self.process.stable
+        stable["starts"] = stable.get("starts", 0) + 1
+        await self.process.sleep(200)
+        self.process.decide(stable["starts"])
+
+
+def test_a_restart_during_a_pause_takes_effect_at_its_end(tmp_path):
+    result = Experiment(Incarnations, run=RunConfig(storage=tmp_path), faults=[Pause(0, 50, 60), Restart(0, 55)]).run()
+    assert (result.decisions, result.never_struck) == ({"p0": 2, "p1": 1, "p2": 1}, [])
+    assert rayrdma.replay(f"{result.folder}/replay.json").decisions == result.decisions
+
+
+class Slots(Plain):
+    problem = ()
+    last = 3
+
+    async def propose(self, value):
+        for slot in range(1, 4):
+            self.process.decide(slot, slot=slot)
+            if slot == self.last - 1 == self.process.id:
+                await self.process.receive(Word)
+
+
+def test_a_process_that_waits_for_ever_between_two_slots_is_blocked():
+    result = Experiment(Slots).run()
+    assert (result.verdict, result.reason) == ("blocked", "p2 waits for a message Word")
+
+
+def unique(observation):
+    given = [event.value for event in observation.trace if isinstance(event, Noted)]
+    return None if len(given) == len(set(given)) else Violation("unique", f"tickets {given}")
+
+
+class Tickets(Plain):
+    """A server that saves its counter too late, so a restart repeats a ticket."""
+
+    decides = False
+    recovers = True
+    clients = 1
+    problem = (unique,)
+
+    async def propose(self, value):
+        process = self.process
+        if process.id == 0:
+            for number in range(process.stable.get("next", 0), 10):
+                process.note("gives", number)
+                process.send(process.n - 1, Word(number))
+                await process.sleep(10)
+                process.stable["next"] = number + 1
+        elif process.id == process.n - 1:
+            await process.receive(Word)
+
+
+def test_a_protocol_with_clients_can_be_explored():
+    assert Experiment(Tickets).run().verdict == "done"
+    assert explore(Tickets, 50, faults=["pause"]).exit_code == 0
+    assert explore(Tickets, 2000, faults=["restart"]).verdict == "violated"
+
+
+def test_a_crash_after_a_process_has_done_its_work_has_not_struck():
+    assert Experiment(Tickets, faults=[Crash(process=1, at=500)]).run().never_struck
+
+
+class Proposers(Plain):
+    clients = 2
+    invents = False
+
+    async def propose(self, value):
+        if self.process.id < self.process.n - self.clients:
+            self.process.decide("nobody's" if self.invents else "v1")
+
+
+@pytest.mark.parametrize(("invents", "verdict"), [(False, "decided"), (True, "violated")])
+def test_clients_need_not_decide_and_do_not_turn_validity_off(invents, verdict):
+    assert Experiment(type("Mine", (Proposers,), {"invents": invents})).run().verdict == verdict
+
+
+def test_clients_add_no_tolerance():
+    assert tolerated_failures(type("Service", (Tickets,), {"clients": 8}), 11, 0).processes == 1
