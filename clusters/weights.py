@@ -14,8 +14,14 @@ Table = list[list[str]]
 MAX_COLUMNS = 4
 """Two endpoints, a weight and a timestamp, as in the files of SNAP and KONECT."""
 _NUMBER = re.compile(r"[+-]?((\d+([.,]\d*)?|[.,]\d+)(e[+-]?\d+)?|inf|nan)", re.IGNORECASE)
-_ZERO = re.compile(r"[+-]?[0.,]+")
+_ZERO = re.compile(r"[+-]?[0.,]+(e[+-]?\d+)?", re.IGNORECASE)
+_ONE = re.compile(r"1([.,]0*)?(e[+-]?0+)?", re.IGNORECASE)
 _REMEDY = "write a header such as 'source target weight' above the edges"
+
+
+def is_zero(cell: str) -> bool:
+    """Return whether ``cell`` is zero in any notation, such as ``-0``, ``0,0`` or ``0.000e+00``."""
+    return bool(_ZERO.fullmatch(cell))
 
 
 def has_weights(table: Table) -> bool:
@@ -44,13 +50,13 @@ def check_weights(table: Table, file: Path) -> None:
                 "to choose the endpoints, write 'source' and 'target' above their columns",
                 stacklevel=1,
             )
-    if any(_ZERO.fullmatch(cells[2]) for cells in edges):
+    if any(is_zero(cells[2]) for cells in edges):
         warnings.warn(f"lines of {file} with the weight 0 are read as edges; remove them if they are not", stacklevel=1)
 
 
 def _is_matrix(table: Table) -> bool:
     """Return whether the table has only zeros and ones, or is a symmetric square of numbers."""
-    if all(cell in ("0", "1", "0.0", "1.0") for cells in table for cell in cells):
+    if all(is_zero(cell) or _ONE.fullmatch(cell) for cells in table for cell in cells):
         return len(table) > 1
     return len(table) == len(table[0]) and table == [list(column) for column in zip(*table, strict=False)]
 

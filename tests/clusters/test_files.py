@@ -288,6 +288,7 @@ REFUSED = [
     ("adjlist", "4 3\n2\n1 3 4\n2\n2\n", "line 4 of .* begins with '2', as line 2 does"),
     ("edgelist", "1" * 5000 + " 1\n", "has a name of over 1000 characters"),
     ("net", "*Vertices 4 2\n*Matrix\n0 1\n1 0\n", "line 1 of .* begins a two-mode network"),
+    ("txt", "0.0e+00 1.0e+00 1.0e+00\n0.0e+00 0.0e+00 1.0e+00\n", "may be an adjacency matrix"),
 ]
 
 
@@ -357,6 +358,7 @@ WARNED = [
     ("csv", "Year,2020\nsource,target\na,b\n", "a-b", "line 1 of .* is skipped as a title; if it is an edge"),
     ("csv", "0,5,6\n1,6,7\n", "0-5 1-6", "column 3 of .* is read as weights, although it contains node names"),
     ("txt", "a b 1\na c 0\n", "a-b a-c", "with the weight 0 are read as edges"),
+    ("txt", "a b 1.0e+00\na c 0.0e+00\n", "a-b a-c", "with the weight 0 are read as edges"),
 ]
 
 
