@@ -23,7 +23,8 @@ from .xml_graphs import read_xml
 
 _JSON_START = re.compile(r'\s*(\{\s*"[^"\n]*"\s*:|\[\s*[\[{])')
 """Matches the start of a JSON object, or of an array of arrays or objects."""
-_PAJEK_START = re.compile(r"\s*\*(vertices|network)", re.IGNORECASE)
+_PAJEK_START = re.compile(r"\s*\*(vertices|network)|(?s:.*?)\n[ \t]*\*vertices[ \t]+\d", re.IGNORECASE)
+"""Matches the first section of a Pajek network, which may follow comments or a title."""
 _DOT_START = re.compile(r"""\s*(strict\s+)?(di)?graph(\s+(\w+|"[^"]*"))?\s*\{(?![}'"])""", re.IGNORECASE)
 """Matches the start of a DOT graph, but not an edge of networkx such as ``graph b {}``."""
 _GML_KEY = re.compile(

@@ -13,7 +13,8 @@ Table = list[list[str]]
 
 MAX_COLUMNS = 4
 """Two endpoints, a weight and a timestamp, as in the files of SNAP and KONECT."""
-_NUMBER = re.compile(r"[+-]?((\d+([.,]\d*)?|[.,]\d+)(e[+-]?\d+)?|inf|nan)", re.IGNORECASE)
+FINITE_NUMBER = re.compile(r"[+-]?(\d+([.,]\d*)?|[.,]\d+)(e[+-]?\d+)?", re.IGNORECASE)
+_NUMBER = re.compile(rf"{FINITE_NUMBER.pattern}|[+-]?(inf|nan)", re.IGNORECASE)
 _ZERO = re.compile(r"[+-]?[0.,]+(e[+-]?\d+)?", re.IGNORECASE)
 _ONE = re.compile(r"1([.,]0*)?(e[+-]?0+)?", re.IGNORECASE)
 _REMEDY = "write a header such as 'source target weight' above the edges"

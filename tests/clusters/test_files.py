@@ -203,6 +203,13 @@ MEANT = [
     ("MTX", "\n%MATRIXMARKET MATRIX COORDINATE INTEGER GENERAL\n2\t2\t2\n1;2;0,5\n2;1;7\n", "1-2"),
     ("csv", MATRIX + "coordinate real symmetric,,\n2,2,1\n2,1,0.5\n", "1-2"),
     ("mtx", MATRIX + "array real general\n2 2\n0\n1\n1\n0\n", "1-2"),
+    # Pajek
+    ("net", "*Vertices 3\n*Matrix\n-0 1e-3 0,0\n0,5 . -1\n0E0 2 +0.00\n", "1-2 2-3"),
+    ("net", "*Vertices 4\n*Arcslist\n1 2 3\n2 1\n3 1\n*Edges\n3 4\n", "1-2 1-3 3-4"),
+    ("net", "*Vertices 5 2\n*Matrix\n0 1 1\n1 0 0\n", "1-4 1-5 2-3"),
+    ("net", "*Vertices 3 1\n*Edges\n1 2\n3 1\n", "1-2 1-3"),
+    ("net", "3 friends\n*Network ours\n*Vertices 3\n*Edges\n1 2\n", "1-2 3"),
+    ("txt", "% our team\n*Vertices 3\n1 a\n2 b\n3 c\n*Edges\n1 2\n2 3\n", "a-b b-c"),
 ]
 
 
@@ -287,8 +294,15 @@ REFUSED = [
     ("s6", ":~~~~~~~~", "would take about"),
     ("adjlist", "4 3\n2\n1 3 4\n2\n2\n", "line 4 of .* begins with '2', as line 2 does"),
     ("edgelist", "1" * 5000 + " 1\n", "has a name of over 1000 characters"),
-    ("net", "*Vertices 4 2\n*Matrix\n0 1\n1 0\n", "line 1 of .* begins a two-mode network"),
+    ("net", "*Vertices 4 2\n*Edges\n1 2\n", "line 3 of .* of a two-mode network; number the second mode from 3"),
     ("txt", "0.0e+00 1.0e+00 1.0e+00\n0.0e+00 0.0e+00 1.0e+00\n", "may be an adjacency matrix"),
+    ("net", "*Vertices 3\n*Matrix\n0 1 0\n1 0 0\n", "line 2 of .* a matrix of 2 lines; write 3 lines of 3 numbers"),
+    ("net", "*Vertices 2\n*Matrix\n0,0\n0,0\n", "line 3 of .* has 1 cells; write 2 lines of 2 numbers"),
+    ("net", "*Vertices 2\n*Matrix\n0 inf\ninf 0\n", "line 3 of .* has 'inf'; write 1 for a link, and 0 for none"),
+    ("net", "*Vertices 2\n1 a\n2 b\n1 2\n", r"line 4 of .* repeats vertex 1; if it is an edge, write '\*Edges'"),
+    ("net", "*Vertices 3\n*Arcs\n1 2\n*Edges\n2 3\n", "line 3 of .* has a directed edge from '1' to '2'"),
+    ("net", "*Vertices 2 2\n", "line 1 of .* is malformed or repeated"),
+    ("net", "1 2\n*Vertices 2\n", "line 1 of .* is outside a section"),
 ]
 
 
@@ -374,3 +388,9 @@ def test_a_third_column_of_friends_is_not_left_out_without_a_word(tmp_path):
     (tmp_path / "wide.csv").write_text("Name,Friend 1,Friend 2\nAnn,Bob,Cy\nBob,Cy,Eve\n")
     with pytest.warns(UserWarning, match="the column 'Friend 2' of .* is ignored, although it contains node names"):
         assert edges_of(tmp_path / "wide.csv", ("Name", "Friend 1")) == "Ann-Bob Bob-Cy"
+
+
+def test_a_pajek_matrix_from_numpy_is_still_a_ring(tmp_path: Path) -> None:
+    ring = nx.to_numpy_array(nx.cycle_graph(6))
+    np.savetxt(tmp_path / "ring.net", ring, header="*Vertices 6\n*Matrix", comments="")
+    assert edges_of(tmp_path / "ring.net") == "1-2 1-6 2-3 3-4 4-5 5-6"
