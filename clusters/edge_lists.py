@@ -40,6 +40,10 @@ _COLUMNS = re.compile(r"\A((?:#.*\n)*)#(.*[\t,;].*)")
 """The last comment line before the first data line, if it contains a separator and so may be a header row."""
 # Spreadsheets use a line such as "sep=;" to declare the separator.
 _COMMENT = re.compile(r"(#|%|//)(\s|$)|sep=.$", re.IGNORECASE)
+_DIRECTED_COMMENT = re.compile(r"#\s+Directed graph\s*([(:,;]|$)|%\s+asym\b", re.IGNORECASE)
+"""The comments with which the collections SNAP and KONECT declare that each line is a one-way edge."""
+_BIPARTITE_COMMENT = re.compile(r"%\s+bip\b", re.IGNORECASE)
+"""The comment with which KONECT declares that each column numbers its own nodes."""
 _QUOTED = re.compile(r'(?:^|(?<=[\s,;]))"[^"]*"?', re.MULTILINE)
 """A quoted cell, which may span several lines."""
 _TWO_WORDS = re.compile(r"\s*\S*[^\s,;]\s+[^\s,;]\S*\s*")
@@ -83,14 +87,19 @@ def read_edge_list(text: str, file: Path, columns: Sequence[str] = ()) -> Parsed
 
     The edges may have a header, and a title above it. The endpoints come from the two ``columns`` if they are given,
     and otherwise from columns with common names, such as ``source,target``. Other columns, such as weights, are
-    ignored. Without a header, those must be numbers that follow the endpoints.
+    ignored. Without a header, those must be numbers that follow the endpoints. A comment of SNAP or KONECT may declare
+    the graph directed or bipartite.
     """
     text, columns = unicodedata.normalize("NFC", text), [unicodedata.normalize("NFC", name) for name in columns]
+    declared_directed = _find_comment(_DIRECTED_COMMENT, text)
+    declared_bipartite = _find_comment(_BIPARTITE_COMMENT, text)
     text = _COLUMNS.sub(lambda found: _uncomment(found, columns), text)
     title, text = _split_title(text, file, columns)
     rows, graph = list(_rows(text, file)), ParsedGraph(file)
     if not rows:
         return graph
+    if declared_directed:
+        graph.one_way_advice = f"remove line {declared_directed}, which declares the graph directed"
     # If networkx's edge attributes follow the first line, that line is an edge and not a header.
     by_networkx = _DATA.search(text.split("\n", rows[0].line)[rows[0].line - 1])
     ends = _named_endpoint_columns(rows[0], columns) if columns or by_networkx else _guess_endpoint_columns(rows)
@@ -115,7 +124,8 @@ def read_edge_list(text: str, file: Path, columns: Sequence[str] = ()) -> Parsed
             )
         if columns and row.fields == rows[0].fields:
             raise row.error("repeats the header; remove it")
-        _add(graph, row, names, "type" in heading and cells[heading.index("type")].lower() == "directed")
+        marked_directed = "type" in heading and cells[heading.index("type")].lower() == "directed"
+        _add(graph, row, names, bool(declared_directed) or marked_directed)
     _check_one_spelling(graph)
     _check_title_is_no_edge(title, len(heading), graph)
     for row in rows:
@@ -130,7 +140,15 @@ def read_edge_list(text: str, file: Path, columns: Sequence[str] = ()) -> Parsed
         _check_first_line_is_edge(rows)
         if re.match('"?0"?[\t,;]"?1"?\n', text):  # pandas writes the header "0,1" for unnamed columns
             warnings.warn(f"line 1 of {file} is read as an edge; if it is a header, pass --columns 0,1", stacklevel=1)
+    if declared_bipartite:
+        graph.separate_sides()
     return graph
+
+
+def _find_comment(comment: re.Pattern[str], text: str) -> int:
+    """Return the number of the line at the top of the file that starts with ``comment``, or 0 if there is none."""
+    top = text.split("\n", MAX_TITLE_LINES)[:MAX_TITLE_LINES]
+    return next((number for number, line in enumerate(top, 1) if comment.match(line.strip())), 0)
 
 
 def read_adjacency_list(text: str, file: Path) -> ParsedGraph:

@@ -22,11 +22,13 @@ class ParsedGraph:
         source: the file or the name of the graph, for error messages.
         names: the display name of each node, keyed by the node's id in the source.
         edges: (first node, second node, whether the edge is directed, line number or 0 if unknown) for each edge.
+        one_way_advice: what the error about a directed edge without a reverse edge tells the user to do.
     """
 
     source: Path | str
     names: dict[str, str] = field(default_factory=dict)
     edges: list[tuple[str, str, bool, int]] = field(default_factory=list)
+    one_way_advice: str = "save the graph as undirected"
 
     def node(self, node: str, name: str | None = None) -> None:
         """Add a node. Its display name defaults to its id.
@@ -45,6 +47,20 @@ class ParsedGraph:
     def where(self, line: int) -> str:
         """Describe a position in the source for an error message. Line 0 means that the line is unknown."""
         return f"line {line} of {self.source}" if line else str(self.source)
+
+    def separate_sides(self) -> None:
+        """Treat the first and the second endpoints of the edges as different nodes, even if their ids are equal.
+
+        If any are equal, the nodes become ``left1``, ``left2``, ..., ``right1``, ``right2``, ..., in that order.
+        """
+        left, right = {edge[0] for edge in self.edges}, {edge[1] for edge in self.edges}
+        if left.isdisjoint(right):
+            return
+        nodes = self._ordered_nodes()
+        names = [f"left{node}" for node in nodes if node in left or node not in right]
+        names += [f"right{node}" for node in nodes if node in right]
+        self.names = {name: name for name in names}
+        self.edges = [(f"left{one}", f"right{other}", directed, line) for one, other, directed, line in self.edges]
 
     def numbered(self) -> tuple[list[str], list[tuple[int, int]]]:
         """Number the nodes from 0, and return their names in that order and the edges between the numbers.
@@ -73,7 +89,7 @@ class ParsedGraph:
             if directed and one != other and (number[other], number[one]) not in pairs:
                 raise UsageError(
                     f"{self.where(line)} has a directed edge from {names[one]!r} to {names[other]!r} and none back; "
-                    "connections go both ways, so save the graph as undirected"
+                    f"connections go both ways, so {self.one_way_advice}"
                 )
         if redundant:
             self._warn_of_redundant_edges(redundant)

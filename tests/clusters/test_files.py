@@ -210,6 +210,17 @@ MEANT = [
     ("net", "*Vertices 3 1\n*Edges\n1 2\n3 1\n", "1-2 1-3"),
     ("net", "3 friends\n*Network ours\n*Vertices 3\n*Edges\n1 2\n", "1-2 3"),
     ("txt", "% our team\n*Vertices 3\n1 a\n2 b\n3 c\n*Edges\n1 2\n2 3\n", "a-b b-c"),
+    # The comments of KONECT and SNAP
+    (
+        "tsv",
+        "% bip unweighted\n% 4 3 3\n1 2\n1 3\n2 3\n3 1\n",
+        "left1-right2 left1-right3 left2-right3 left3-right1",
+    ),
+    ("tsv", "% bip positive\n10 1 5\n1 1 5\n1 2 7\n", "left1-right1 left1-right2 left10-right1"),
+    ("tsv", "% bip unweighted\n1 4\n1 3\n2 3\n", "1-3 1-4 2-3"),
+    ("tsv", "% sym unweighted\n1 2\n2 3\n", "1-2 2-3"),
+    ("txt", "# Directed graph (each unordered pair of nodes is saved once): a.txt\n0\t1\n1\t0\n", "0-1"),
+    ("txt", "# Undirected graph: a.txt\n# Directed graph made symmetric\n0\t1\n1\t2\n", "0-1 1-2"),
 ]
 
 
@@ -303,6 +314,12 @@ REFUSED = [
     ("net", "*Vertices 3\n*Arcs\n1 2\n*Edges\n2 3\n", "line 3 of .* has a directed edge from '1' to '2'"),
     ("net", "*Vertices 2 2\n", "line 1 of .* is malformed or repeated"),
     ("net", "1 2\n*Vertices 2\n", "line 1 of .* is outside a section"),
+    (
+        "txt",
+        "# Directed graph: links.txt\n# Nodes: 3 Edges: 2\n# FromNodeId\tToNodeId\n0\t1\n1\t2\n",
+        "line 4 of .* has a directed edge from '0' to '1' and none back; .* remove line 1, which declares",
+    ),
+    ("tsv", "\n% asym unweighted\n1 2\n2 3\n", "line 3 of .* has a directed edge .* remove line 2, which declares"),
 ]
 
 
