@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
@@ -142,12 +143,20 @@ class _NodeLink(msgspec.Struct):
             raise ValueError("there are no edges")
 
 
+def _json_integer(digits: str) -> int | str:
+    """Convert an integer, unless it is so long that ``int`` may refuse it, and the whole file with it."""
+    return int(digits) if len(digits) < sys.int_info.str_digits_check_threshold else digits
+
+
 def _read_node_link(text: str, file: Path) -> ParsedGraph:
+    import json
+
     if '"nodes"' not in text:  # some serializers capitalize every key
         text = _JSON_KEY.sub(lambda found: found[0].lower(), text)
     try:
-        data = msgspec.json.decode(text, type=_NodeLink)
-    except MALFORMED_DATA_ERRORS as error:
+        # Python writes NaN and Infinity, which are not JSON, and which msgspec's decoder refuses.
+        data = msgspec.convert(json.loads(text, parse_constant=lambda _: None, parse_int=_json_integer), _NodeLink)
+    except (ValueError, *MALFORMED_DATA_ERRORS) as error:
         example = '{"nodes": [{"id": 0}, {"id": 1}], "edges": [{"source": 0, "target": 1}]}'
         raise UsageError(f"{file} is not a valid JSON graph: {error}; expected a graph like {example}") from error
     parsed = ParsedGraph(file)

@@ -10,8 +10,8 @@ from pathlib import Path
 
 from rayrdma.model.errors import UsageError
 
-_CONTROL_TO_SPACE = dict.fromkeys([*range(32), *range(127, 160)], " ")
-"""A translation table that replaces control characters with spaces, because node names are printed to terminals."""
+_CONTROL_TO_SPACE = dict.fromkeys([*range(32), *range(127, 160), *range(0xD800, 0xE000)], " ")
+"""Replaces control characters and lone surrogates with spaces, because node names are printed to terminals."""
 
 
 @dataclass

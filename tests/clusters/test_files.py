@@ -221,6 +221,10 @@ MEANT = [
     ("tsv", "% sym unweighted\n1 2\n2 3\n", "1-2 2-3"),
     ("txt", "# Directed graph (each unordered pair of nodes is saved once): a.txt\n0\t1\n1\t0\n", "0-1"),
     ("txt", "# Undirected graph: a.txt\n# Directed graph made symmetric\n0\t1\n1\t2\n", "0-1 1-2"),
+    # Python's JSON
+    ("json", '{"nodes": [{"id": 0, "key": ' + "9" * 5000 + '}], "edges": []}', "0"),
+    ("json", '{"nodes": [{"id": "a", "label": NaN}, {"id": "NaN"}], "edges": []}', "a NaN"),
+    ("json", '{"nodes": [{"id": "a\\ud800b"}], "edges": []}', "a b"),
 ]
 
 
@@ -411,3 +415,11 @@ def test_a_pajek_matrix_from_numpy_is_still_a_ring(tmp_path: Path) -> None:
     ring = nx.to_numpy_array(nx.cycle_graph(6))
     np.savetxt(tmp_path / "ring.net", ring, header="*Vertices 6\n*Matrix", comments="")
     assert edges_of(tmp_path / "ring.net") == "1-2 1-6 2-3 3-4 4-5 5-6"
+
+
+def test_json_attributes_need_not_be_finite(tmp_path: Path) -> None:
+    graph = nx.cycle_graph(5)
+    graph.nodes[0]["latitude"] = float("nan")
+    graph.edges[0, 1]["capacity"] = float("inf")
+    (tmp_path / "ring.json").write_text(node_link_json(graph, "edges"))
+    assert edges_of(tmp_path / "ring.json") == "0-1 0-4 1-2 2-3 3-4"
