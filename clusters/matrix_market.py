@@ -22,6 +22,9 @@ BANNER = re.compile(r"\s*%+ *MatrixMarket\b(.*)", re.IGNORECASE)
 _EXAMPLE = "%%MatrixMarket matrix coordinate pattern symmetric"
 _COMMENT = re.compile(r"^[ \t]*%.*", re.MULTILINE)
 _NOT_A_NUMBER = re.compile(r"(?<!\S)(?![+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?(?!\S))\S+")
+_FRACTIONAL_COLUMN = re.compile(r"^ *+\S++ ++[+-]?[0-9]*+(?!\.0* *$)\S", re.MULTILINE)
+"""Matches an entry whose column is not written as an integer, unless it is like ``2.0`` and no value follows."""
+_DATA_LINE = re.compile(rb"\n *[^ \n]")
 
 
 def read_matrix_market(text: str, file: Path) -> ParsedGraph:
@@ -53,7 +56,7 @@ def _normalize(text: str, file: Path) -> bytes:
     if banner is None:
         raise UsageError(f"{file} has no Matrix Market banner; begin it with a line like {_EXAMPLE}")
     # In a matrix of integers, scipy would read 0.5 as 0.
-    kind = " ".join(re.findall(r"[\w-]+", banner[1].lower())).replace("integer", "real")
+    kind = re.sub("(unsigned-)?integer", "real", " ".join(re.findall(r"[\w-]+", banner[1].lower())))
     body = "\n" * banner[0].count("\n") + _COMMENT.sub("", text[banner.end() :])
     # The line of sizes has only integers, so a comma there is a separator. Otherwise commas are decimal commas.
     comma = " " if "," in body.lstrip().partition("\n")[0] else "."
@@ -61,6 +64,9 @@ def _normalize(text: str, file: Path) -> bytes:
     if wrong := _NOT_A_NUMBER.search(body):  # scipy would ignore whatever follows the first digits
         line = body.count("\n", 0, wrong.start()) + 1
         raise UsageError(f"line {line} of {file} has {wrong[0][:40]!r}; write only numbers, and '%' before a comment")
+    if "coordinate" in kind and (wrong := _FRACTIONAL_COLUMN.search(body)):  # scipy would take ".0" as the value
+        line = body.count("\n", 0, wrong.start()) + 1
+        raise UsageError(f"line {line} of {file} has a column that is not an integer; write entries such as: 2 1 0.5")
     return f"%%MatrixMarket {kind}{body}\n".encode()
 
 
@@ -70,13 +76,15 @@ def _parse(content: bytes, file: Path) -> tuple[int, npt.NDArray[np.int64], int]
     from scipy.sparse import coo_array
 
     try:
-        n, width, count, *_ = mminfo(io.BytesIO(content))
+        n, width, count, layout, _, symmetry = mminfo(io.BytesIO(content))
         if n != width:
             raise UsageError(
                 f"the matrix in {file} is not square: it has {n:,} rows and {width:,} columns; "
                 "save an adjacency matrix, with one row and one column for each node"
             )
         require_bytes(BYTES_PER_NODE * (n + count), f"the matrix in {file}")
+        if layout == "array" and symmetry != "general":
+            _check_triangle(content, n - 1 if symmetry == "skew-symmetric" else n, file)
         matrix = coo_array(mmread(io.BytesIO(content)))
     except UsageError:
         raise
@@ -84,3 +92,12 @@ def _parse(content: bytes, file: Path) -> tuple[int, npt.NDArray[np.int64], int]
         raise UsageError(f"{file} is not a valid Matrix Market file: {error} Export it again") from None
     is_edge = matrix.data != 0
     return n, np.column_stack([matrix.row, matrix.col]).astype(np.int64)[is_edge], int((~is_edge).sum())
+
+
+def _check_triangle(content: bytes, side: int, file: Path) -> None:
+    """Reject a triangular array that has too few lines, because scipy would fill it with zeros."""
+    lines = len(_DATA_LINE.findall(content)) - 1  # the first one holds the sizes
+    if lines < (needed := side * (side + 1) // 2):
+        raise UsageError(
+            f"the array in {file} has {lines:,} of {needed:,} lines; write its lower triangle with one entry per line"
+        )

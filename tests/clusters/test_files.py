@@ -225,6 +225,11 @@ MEANT = [
     ("json", '{"nodes": [{"id": 0, "key": ' + "9" * 5000 + '}], "edges": []}', "0"),
     ("json", '{"nodes": [{"id": "a", "label": NaN}, {"id": "NaN"}], "edges": []}', "a NaN"),
     ("json", '{"nodes": [{"id": "a\\ud800b"}], "edges": []}', "a b"),
+    # Matrix Market, beyond what scipy checks
+    ("mtx", MATRIX + "array real symmetric\n% c\n3 3\n0\n1\n0\n0\n1\n0\n", "1-2 2-3"),
+    ("mtx", MATRIX + "array real skew-symmetric\n3 3\n1\n0\n1\n", "1-2 2-3"),
+    ("mtx", MATRIX + "coordinate unsigned-integer symmetric\n2 2 1\n2 1 1\n", "1-2"),
+    ("mtx", MATRIX + "coordinate pattern symmetric\n2 2 1\n2 1.0\n", "1-2"),
 ]
 
 
@@ -324,6 +329,10 @@ REFUSED = [
         "line 4 of .* has a directed edge from '0' to '1' and none back; .* remove line 1, which declares",
     ),
     ("tsv", "\n% asym unweighted\n1 2\n2 3\n", "line 3 of .* has a directed edge .* remove line 2, which declares"),
+    ("mtx", MATRIX + "array real symmetric\n3 3\n0 1 0\n1 0 1\n0 1 0\n", "has 3 of 6 lines; write its lower triangle"),
+    ("mtx", MATRIX + "array real skew-symmetric\n3 3\n1\n", "has 1 of 3 lines"),
+    ("mtx", MATRIX + "coordinate real symmetric\n2 2 1\n2 1.0 1\n", "line 3 of .* a column that is not an integer"),
+    ("mtx", MATRIX + "coordinate pattern symmetric\n20 20 1\n12 1e1\n", "line 3 of .* a column that is not an integer"),
 ]
 
 
