@@ -1,4 +1,8 @@
-"""Parse GraphML and GEXF. One parser handles both because their XML elements have nearly the same names."""
+"""Parse GraphML and GEXF. One parser handles both because their XML elements have nearly the same names.
+
+The readers of networkx drop nested nodes and edges, invent the nodes that an edge misspells, and refuse a whole file
+for an attribute that does not match its declared type.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +13,10 @@ from rayrdma.clusters.parsed_graph import ParsedGraph
 from rayrdma.model.errors import UsageError
 from rayrdma.text_files import decode_text, has_byte_order_mark
 
-DIRECTED = {"directed": True, "undirected": False, "mutual": False, "true": True, "false": False}
+DIRECTED = {
+    **dict.fromkeys(("directed", "true", "1"), True),
+    **dict.fromkeys(("undirected", "mutual", "false", "0"), False),
+}
 """Whether an edge is directed, by the value of its ``type`` attribute (GEXF) or ``directed`` attribute (GraphML)."""
 
 
@@ -23,6 +30,9 @@ def read_xml(content: bytes, file: Path) -> ParsedGraph:
     except (ElementTree.ParseError, ValueError, LookupError) as error:
         raise UsageError(f"{file} is not valid XML: {error}") from error
     elements = [(each.tag.rpartition("}")[2], each) for each in root.iter()]
+    # An attribute's value may be any XML, even with elements that are called node or edge.
+    values = {inner for tag, each in elements if tag == "data" and len(each) for inner in each.iter()}
+    elements = [element for element in elements if element[1] not in values]
     graphs = [each for tag, each in elements if tag == "graph"]
     if len(graphs) != 1:
         raise UsageError(f"{file} holds {len(graphs)} graphs; save exactly one, without nested groups of nodes")
@@ -31,7 +41,9 @@ def read_xml(content: bytes, file: Path) -> ParsedGraph:
     graph = ParsedGraph(file)
     for tag, each in elements:
         if tag == "node":
-            graph.node(each.get("id", ""), each.get("label") or _label(each, labels))
+            if "id" not in each.attrib:
+                raise UsageError(f"{file} has a node without an id; give each node a unique id")
+            graph.node(each.attrib["id"], each.get("label") or _label(each, labels))
         elif tag == "edge":
             direction = each.get("directed") or each.get("type") or ""
             graph.edge(each.get("source", ""), each.get("target", ""), DIRECTED.get(direction.lower(), directed))

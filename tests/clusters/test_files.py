@@ -230,6 +230,19 @@ MEANT = [
     ("mtx", MATRIX + "array real skew-symmetric\n3 3\n1\n0\n1\n", "1-2 2-3"),
     ("mtx", MATRIX + "coordinate unsigned-integer symmetric\n2 2 1\n2 1 1\n", "1-2"),
     ("mtx", MATRIX + "coordinate pattern symmetric\n2 2 1\n2 1.0\n", "1-2"),
+    # GraphML and GEXF
+    ("graphml", XML.format("", ENDS + "<data><x:node xmlns:x='urn:x' id='c'/></data>"), "a b"),
+    (
+        "graphml",
+        f"<graphml><graph edgedefault='directed'>{ENDS}<edge source='a' target='b' directed='0'/></graph></graphml>",
+        "a-b",
+    ),
+    (
+        "gexf",
+        f"<gexf><graph><node id='g'><nodes>{ENDS}</nodes>"
+        "<edges><edge source='a' target='b'/></edges></node></graph></gexf>",
+        "a-b g",
+    ),
 ]
 
 
@@ -333,6 +346,8 @@ REFUSED = [
     ("mtx", MATRIX + "array real skew-symmetric\n3 3\n1\n", "has 1 of 3 lines"),
     ("mtx", MATRIX + "coordinate real symmetric\n2 2 1\n2 1.0 1\n", "line 3 of .* a column that is not an integer"),
     ("mtx", MATRIX + "coordinate pattern symmetric\n20 20 1\n12 1e1\n", "line 3 of .* a column that is not an integer"),
+    ("graphml", XML.format("", ENDS + "<edge source='a' target='b' directed='1'/>"), "has a directed edge from 'a'"),
+    ("graphml", XML.format("", ENDS + "<node name='c'/>"), "has a node without an id"),
 ]
 
 
