@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 import sys
+import warnings
+from collections import Counter
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
@@ -74,25 +76,34 @@ def parsed_from_networkx(graph: Any, source: Path | str) -> ParsedGraph:
 def _read_gml(text: str, file: Path) -> ParsedGraph:
     import networkx as nx
 
+    blocks = Counter(found[1] for found in _GML_KEY.finditer(text) if found[1])
+    # networkx expects lower-case keys. If the blocks have them, keys such as Source and ID may be the file's own data.
+    if not all(map(str.islower, blocks)):
+        text = _GML_KEY.sub(lambda found: found[0].lower() if found.lastindex else found[0], text)
     # networkx refuses parallel links unless the graph declares them, which most files do not.
-    text = _GML_GRAPH.sub(lambda found: f"{found[1]} multigraph 1 " if found[1] else found[0], _lower_gml_keys(text))
+    text = _GML_GRAPH.sub(lambda found: f"{found[1]} multigraph 1 " if found[1] else found[0], text)
     try:
-        return parsed_from_networkx(nx.parse_gml(text.split("\n"), label="id"), file)
-    except UsageError:
-        raise
+        graph = nx.parse_gml(text.split("\n"), label="id")
     except Exception as error:  # networkx raises many different exception types for malformed GML
         reason = " ".join(str(error).partition("Hint:")[0].split())
         raise UsageError(f"{file} is not a valid GML graph: {reason[:200] or type(error).__name__}") from error
+    _warn_of_ignored_gml(graph, blocks, file)
+    return parsed_from_networkx(graph, file)
 
 
-def _lower_gml_keys(text: str) -> str:
-    """Rewrite a file that has blocks such as ``Node [`` with the lower-case keys that networkx expects.
-
-    Other files stay as they are, because they may use keys such as ``Source`` and ``ID`` for data of their own.
-    """
-    if all(found[1].islower() for found in _GML_KEY.finditer(text) if found[1]):
-        return text
-    return _GML_KEY.sub(lambda found: found[0].lower() if found.lastindex else found[0], text)
+def _warn_of_ignored_gml(graph: Any, blocks: Counter[str], file: Path) -> None:
+    """Warn of what networkx takes for mere attributes: misplaced blocks, and the direction of a single edge."""
+    written = sum(count for key, count in blocks.items() if key.lower() != "graph")
+    if (misplaced := written - len(graph) - graph.number_of_edges()) > 0:
+        warnings.warn(
+            f"ignored {misplaced:,} of the nodes and edges in {file}, which are not directly inside 'graph [ ]'; "
+            "check the brackets",
+            stacklevel=1,
+        )
+    if not graph.is_directed() and any(directed == 1 for *_, directed in graph.edges(data="directed")):
+        warnings.warn(
+            f"edges of {file} with 'directed 1' are read as going both ways; remove them if they do not", stacklevel=1
+        )
 
 
 def _read_graph6(text: str, file: Path) -> ParsedGraph:

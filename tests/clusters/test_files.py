@@ -418,6 +418,8 @@ WARNED = [
     ("csv", "0,5,6\n1,6,7\n", "0-5 1-6", "column 3 of .* is read as weights, although it contains node names"),
     ("txt", "a b 1\na c 0\n", "a-b a-c", "with the weight 0 are read as edges"),
     ("txt", "a b 1.0e+00\na c 0.0e+00\n", "a-b a-c", "with the weight 0 are read as edges"),
+    ("gml", f"graph [ {GML_NODES} ] edge [ source 0 target 1 ]", "0 1 2", "ignored 1 of the nodes and edges in"),
+    ("gml", f"graph [ {GML_NODES} edge [ source 0 target 1 directed 1 ] ]", "0-1 2", "are read as going both ways"),
 ]
 
 
