@@ -45,6 +45,8 @@ def read_graph(file: Path, columns: Sequence[str] = ()) -> ParsedGraph:
         UsageError: the file cannot be read, its suffix is unknown, or its content is not a graph or is ambiguous.
     """
     suffix = file.suffix.lower()
+    if suffix in (".gz", ".bz2", ".xz", ".zip"):
+        raise UsageError(f"{file} is compressed; unpack it, and pass the graph file")
     if suffix not in (known := sorted([*READERS, ".graphml", ".gexf"])):
         raise UsageError(f"{file} has an unknown suffix; use one of {', '.join(known)} (.csv for a table)")
     reader = READERS.get(suffix)

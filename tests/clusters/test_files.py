@@ -94,6 +94,8 @@ def test_files_that_can_not_be_read(tmp_path: Path) -> None:
         make_topology("file", file=tmp_path / "missing.gml")
     with pytest.raises(UsageError, match=r"has an unknown suffix; use one of .adjlist, .csv, .dot, .edgelist"):
         make_topology("file", file=tmp_path / "missing.png")
+    with pytest.raises(UsageError, match="is compressed; unpack it"):
+        make_topology("file", file=tmp_path / "links.txt.gz")
     (tmp_path / "folder.gml").mkdir()
     with pytest.raises(UsageError, match=r"cannot read .*: Is a directory"):
         make_topology("file", file=tmp_path / "folder.gml")
