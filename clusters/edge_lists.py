@@ -13,6 +13,7 @@ import shlex
 import unicodedata
 import warnings
 from collections.abc import Iterator, Sequence
+from decimal import Decimal
 from itertools import combinations, pairwise, takewhile, zip_longest
 from pathlib import Path
 from typing import NamedTuple
@@ -58,6 +59,8 @@ _SUSPICIOUS_NAMES = {
     r"^[\d.]+( [\d.]+)+$": "write one edge per line, such as 0 1",
 }
 """Patterns of unquoted names that are probably input errors, each with the advice for its error message."""
+_SPELLED_NUMBER = re.compile(r"[+-]?\d+(\.0*|(\.\d*)?[eE][+-]\d{1,3})?")
+"""A number as a spreadsheet may spell it. An exponent needs its sign, because ``1e3`` may be a hexadecimal name."""
 _HEAD = re.compile(r"\s*([^\s\"#].*?)\s*:(?=\s|$)")
 """The start of an adjacency list line in the form ``node:``."""
 
@@ -259,18 +262,18 @@ def _add(graph: ParsedGraph, row: Row, names: list[str], directed: bool = False)
 
 
 def _check_one_spelling(graph: ParsedGraph) -> None:
-    """Reject two spellings of one name or number ("Ann" and "ann", "1" and "1.0").
+    """Reject two spellings of one name or number ("Ann" and "ann", "1" and "1.0" or "1E+00").
 
     Also reject a file that has no edges and non-numeric names, because its separator was probably not recognised.
     """
-    spelled: dict[str | int, str] = {}
+    spelled: dict[str | Decimal, str] = {}
     for name in graph.names:
-        number = re.fullmatch(r"([+-]?\d+)(\.0*)?", name)
+        number = _SPELLED_NUMBER.fullmatch(name)
         seen = "".join(filter(str.isprintable, unicodedata.normalize("NFKC", name).casefold())).rstrip(".")
-        if (other := spelled.setdefault(int(number[1]) if number else seen, name)) != name:
+        if (other := spelled.setdefault(Decimal(name) if number else seen, name)) != name:
             both = f"{graph.source} has the nodes {other!r} and {name!r}"
             raise UsageError(f"{both}; use one spelling, or use a .json file if they are different nodes")
-    if not graph.edges and not all(isinstance(each, int) for each in spelled):
+    if not graph.edges and not all(isinstance(each, Decimal) for each in spelled):
         raise UsageError(f"{graph.source} has no line with two names; write an edge as: ann bob")
 
 

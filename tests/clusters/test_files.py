@@ -130,6 +130,7 @@ MEANT = [
     ("edgelist", "0 1 {}\n1 2 {'weight': 7, 'since': 'May'}\n", "0-1 1-2"),
     ("edgelist", "a,b c;d {}\na,b e {}\n", "a,b-c;d a,b-e"),
     ("edgelist", '"New  York" "#4"\n"#4" Rome', "New York-#4 #4-Rome"),
+    ("edgelist", "1e3 1000\n1000 ff\n", "1e3-1000 1000-ff"),
     ("edgelist", "1\t2\n10\t2\n", "1-2 2-10"),
     ("edges", "0\u00a01\n1\u00a02\n", "0-1 1-2"),
     (
@@ -265,6 +266,7 @@ REFUSED = [
     ("edgelist", "0-1\n1-2\n", "has no line with two names; write an edge as: ann bob"),
     ("edgelist", "4 3\n0 1\n1 2\n2 3\n", "line 1 of .* may be a node count"),
     ("edgelist", "0 1\n01 2\n", "has the nodes '1' and '01'; use one spelling"),
+    ("edgelist", "0E+00 1\n1E+00 2\n", r"has the nodes '1' and '1E\+00'; use one spelling"),
     ("edgelist", "ann bob\nBob cid\n", "has the nodes 'bob' and 'Bob'"),
     ("edgelist", "ann bob\nbob, cid\n", "line 1 of .* has no ',', which separates names elsewhere"),
     ("edgelist", "0 1, 1 2\n", "line 1 of .* has the name '0 1'; write one edge per line"),
