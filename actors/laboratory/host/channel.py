@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from time import monotonic
-from typing import Annotated
+from typing import Annotated, Any
 
 import msgspec
 
@@ -14,7 +14,10 @@ from rayrdma.model.regions import MALFORMED_DATA_ERRORS
 from rayrdma.transports.links import Inbox, Outbox
 
 BUNDLE_BYTES = 65_536
-"""A bundle ends with the parcel that takes it past this size."""
+"""A bundle ends with the parcel that takes it past this size, and a longer message travels in pieces of this size.
+
+Frames therefore stay small, which bounds the bytes that a link queues.
+"""
 MAX_UNSENT_BYTES = 1 << 22
 """A process gets no turn while a full link holds back more than this of its messages."""
 STALL_TIMEOUT_S = 1.0
@@ -23,12 +26,16 @@ PARCEL_OVERHEAD_BYTES, RECEIVER_BYTES = 24, 5
 
 
 class Parcel(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One encoded message for some processes of one host, with its causal depth."""
+    """One encoded message for some processes of one host, with its causal depth.
+
+    On a link, a parcel that ``continues`` holds only a piece of its message, and the next parcel has the next piece.
+    """
 
     sender: Annotated[int, msgspec.Meta(ge=0)]
     receivers: list[int]
     depth: int
     payload: bytes
+    continues: bool = False
 
 
 class Bundle(msgspec.Struct, frozen=True, array_like=True):
@@ -66,14 +73,24 @@ class HostChannel:
         self._sent_at = dict.fromkeys(self._outbox.addresses, monotonic())
         self._sent = defaultdict(int, dict.fromkeys(self._outbox.addresses, 0))
         self._received = self._sent.copy()
+        self._pieces: defaultdict[int, list[bytes]] = defaultdict(list)  # of each host's incomplete message
         for earlier in [each for each in self._arrived if each < instance]:
             del self._arrived[earlier]
 
     def post(self, host: int, parcel: Parcel) -> None:
         """Queue a parcel for `flush`."""
-        size = PARCEL_OVERHEAD_BYTES + RECEIVER_BYTES * len(parcel.receivers) + len(parcel.payload)
-        self.unsent[host].append((parcel, size))
-        self.unsent_bytes[parcel.sender, host] += size
+        for piece in (parcel,) if len(parcel.payload) <= BUNDLE_BYTES else _split(parcel):
+            size = PARCEL_OVERHEAD_BYTES + RECEIVER_BYTES * len(piece.receivers) + len(piece.payload)
+            self.unsent[host].append((piece, size))
+            self.unsent_bytes[parcel.sender, host] += size
+
+    def unsent_messages(self) -> Iterator[tuple[int, object]]:
+        """Yield the sender and the whole payload of each message that a link has not taken completely."""
+        for queue in self.unsent.values():
+            for parcel, _ in queue:
+                if not parcel.continues:
+                    payload: Any = parcel.payload
+                    yield parcel.sender, payload.obj if isinstance(payload, memoryview) else payload
 
     def holds_back(self, sender: int) -> bool:
         """Return whether a process must wait for a full link."""
@@ -134,4 +151,27 @@ class HostChannel:
                 "run again"
             )
         self._received[host] += 1
-        return host, bundle.parcels
+        return host, self._join(self._pieces[host], bundle.parcels)
+
+    @staticmethod
+    def _join(pieces: list[bytes], parcels: list[Parcel]) -> list[Parcel]:
+        """Return the messages that these parcels complete, and keep the rest in ``pieces``."""
+        whole = []
+        for parcel in parcels:
+            if parcel.continues:
+                pieces.append(parcel.payload)
+            elif pieces:
+                whole.append(Parcel(parcel.sender, parcel.receivers, parcel.depth, b"".join([*pieces, parcel.payload])))
+                pieces.clear()
+            else:
+                whole.append(parcel)
+        return whole
+
+
+def _split(parcel: Parcel) -> Iterator[Parcel]:
+    """Yield the pieces of a long message. They are views, so the links of a broadcast share one copy."""
+    payload: Any = memoryview(parcel.payload)
+    for start in range(0, len(payload), BUNDLE_BYTES):
+        end = start + BUNDLE_BYTES
+        continues = end < len(payload)
+        yield Parcel(parcel.sender, [] if continues else parcel.receivers, parcel.depth, payload[start:end], continues)

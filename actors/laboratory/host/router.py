@@ -216,5 +216,4 @@ class Router:
         yield from ((envelope.sender, envelope.payload) for *_, envelope in self._held)
         for mailbox in self.mailboxes.values():
             yield from ((envelope.sender, envelope.payload) for envelope in mailbox.envelopes)
-        for parcels in self.channel.unsent.values():
-            yield from ((parcel.sender, parcel) for parcel, _ in parcels)
+        yield from self.channel.unsent_messages()

@@ -70,6 +70,19 @@ def test_a_broadcast_crosses_a_link_once_and_each_host_decodes_it_once(monkeypat
     assert decode.call_count == 2
 
 
+@pytest.mark.parametrize("tcp", [False, True], ids=["one node", "several nodes"])
+def test_a_message_of_16_mib_arrives_whole_and_in_order(monkeypatch, tcp):
+    texts = ["short", "0123456" * ((16 << 20) // 7 - 10), "y" * channel.BUNDLE_BYTES, "last"]
+
+    async def compare(process):
+        for text in texts if process.id == 0 else ():
+            process.broadcast(Word(text))
+        return [(await process.receive(Word))[1].value for _ in texts] == texts
+
+    monkeypatch.setattr(router, "MESSAGE_BYTES", 16 << 20, raising=False)
+    assert decisions(scenario_of(compare), *HALVES, tcp=tcp) == dict.fromkeys(range(4), True)
+
+
 def test_a_host_speaks_only_for_its_own_processes():
     with hosts_of(scenario_of(first_word), *HALVES) as (first, second):
         parcels = [Parcel(sender, [2, 3], 1, ENCODE(Word("it is me"))) for sender in (3, 9, 1)]
