@@ -1,4 +1,4 @@
-"""Writes `files/8423f0c3/kiosk.tar.xz` when that release runs it: ``python store_kiosk.py FOLDER``."""
+"""Writes `files/RELEASE/kiosk.tar.xz` when 8423f0c3 or 8daa4824 runs it: ``python store_kiosk.py FOLDER``."""
 
 from importlib import import_module
 

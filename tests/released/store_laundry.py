@@ -1,4 +1,6 @@
-"""Writes `files/8423f0c3/*.tar.xz` when that release runs it: ``python store_laundry.py FOLDER [SCENARIO...]``.
+"""Writes `files/RELEASE/*.tar.xz` when 8423f0c3 or 8daa4824 runs it:
+
+    python store_laundry.py FOLDER [SCENARIO...]
 
 The archives have the same form as those of `store_depot.py`. Some also have `acknowledged.json`, with the values that
 the release drew and returned. Python 3.11.7 wrote them.

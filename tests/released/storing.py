@@ -1,6 +1,6 @@
 """Runs scenarios in a release's simulated cluster, and archives the files that the release writes there.
 
-It uses private names that b1d32aa9, 1556f0b7 and 8423f0c3 share.
+It uses private names that b1d32aa9, 1556f0b7, 8423f0c3 and 8daa4824 share.
 """
 
 import io

@@ -1,4 +1,4 @@
-"""The storage and the backups that 8423f0c3 wrote open with every acknowledged call, and their workflows finish.
+"""The storage and the backups of 8423f0c3 and 8daa4824 open with every acknowledged call, and workflows finish.
 
 `store_laundry.py` made the calls. Those labelled "before" are in the last snapshot, and those labelled "after" follow
 it. A step's result says "early" if it ran then, and "late" if it runs in these tests.
@@ -16,12 +16,12 @@ from .depot_files import files_of
 from .test_bakery import PHASES, needs_bytecode
 from .test_depot import MB, TIMEOUT_S, both_forms, pattern, wait_for_rows
 
-pytestmark = pytest.mark.sampled
+pytestmark = [pytest.mark.sampled, pytest.mark.parametrize("release", ["8423f0c3", "8daa4824"])]
 
 
-def acknowledged(scenario):
+def acknowledged(release, scenario):
     """Return the values that the release returned when it wrote a scenario."""
-    return json.loads(files_of(f"8423f0c3/{scenario}")["acknowledged.json"])
+    return json.loads(files_of(f"{release}/{scenario}")["acknowledged.json"])
 
 
 def result_of(actor, call_id):
@@ -38,8 +38,8 @@ def check_rows_and_rollback(actor, rows, is_atomic):
 @needs_bytecode
 @both_forms
 @pytest.mark.parametrize("name", ["tail", "frames"])
-def test_only_pending_steps_run_again(unpack, name, form):
-    unpack("8423f0c3/steps", form)
+def test_only_pending_steps_run_again(unpack, release, name, form):
+    unpack(f"{release}/steps", form)
     laundry = rayrdma.get_actor(name)
     rows = wait_for_rows(laundry, 16)
     assert rows[:12] == [
@@ -56,8 +56,8 @@ def test_only_pending_steps_run_again(unpack, name, form):
 
 @needs_bytecode
 @both_forms
-def test_call_ids(unpack, simulated_cluster, form):
-    unpack("8423f0c3/call-ids", form)
+def test_call_ids(unpack, release, simulated_cluster, form):
+    unpack(f"{release}/call-ids", form)
     desk = rayrdma.get_actor("desk")
     simulated_cluster.advance(5)  # for the results that were kept only for a day to expire
     assert {call.id: call.state for call in rayrdma.list_calls(desk)} == {
@@ -81,8 +81,8 @@ def test_call_ids(unpack, simulated_cluster, form):
 @needs_bytecode
 @both_forms
 @pytest.mark.parametrize("name", ["upgraded-before", "upgraded-after"])
-def test_workflows_finish_in_their_old_code(unpack, simulated_cluster, name, form):
-    unpack("8423f0c3/upgrade", form)
+def test_workflows_finish_in_their_old_code(unpack, release, simulated_cluster, name, form):
+    unpack(f"{release}/upgrade", form)
     press = rayrdma.get_actor(name)
     press.log_state()  # this version can store the old code that it has loaded
     simulated_cluster.kill_leader(press)
@@ -98,8 +98,8 @@ def test_workflows_finish_in_their_old_code(unpack, simulated_cluster, name, for
 
 
 @both_forms
-def test_blobs(unpack, form):
-    unpack("8423f0c3/blobs", form)
+def test_blobs(unpack, release, form):
+    unpack(f"{release}/blobs", form)
     basket = rayrdma.get_actor("basket")
     basket.increase("array")
     assert basket.checksums() == {
@@ -112,11 +112,11 @@ def test_blobs(unpack, form):
 
 
 @both_forms
-def test_primitives(unpack, form):
-    unpack("8423f0c3/primitives", form)
+def test_primitives(unpack, release, form):
+    unpack(f"{release}/primitives", form)
     locks = {phase: rayrdma.Lock(f"lock {phase}", lease=30) for phase in PHASES}
     assert [lock.locked() for lock in locks.values()] == [True, True]  # an outage does not count against a lease
-    for phase, token in acknowledged("primitives").items():
+    for phase, token in acknowledged(release, "primitives").items():
         assert locks[phase].acquire(timeout=TIMEOUT_S) > token
         locks[phase].release()
     count, plans, jobs = rayrdma.Counter("count"), rayrdma.Agreement("plans"), rayrdma.Queue(name="jobs")
@@ -128,27 +128,29 @@ def test_primitives(unpack, form):
 
 @both_forms
 @pytest.mark.parametrize("name", ["waiting", "plain", "atomic", "pooled"])
-def test_random_values_times_and_error_texts_are_replayed(unpack, name, form):
-    unpack("8423f0c3/values", form)
-    check_rows_and_rollback(rayrdma.get_actor(name), acknowledged("values")[name], name in ("atomic", "pooled"))
+def test_random_values_times_and_error_texts_are_replayed(unpack, release, name, form):
+    unpack(f"{release}/values", form)
+    check_rows_and_rollback(
+        rayrdma.get_actor(name), acknowledged(release, "values")[name], name in ("atomic", "pooled")
+    )
 
 
 @both_forms
 @pytest.mark.parametrize("name", ["atomic", "plain"])
 @pytest.mark.parametrize("scenario", ["unpicklable", "repaired"])
-def test_an_unpicklable_state_is_rebuilt_from_its_history(unpack, scenario, name, form):
-    unpack(f"8423f0c3/{scenario}", form)
+def test_an_unpicklable_state_is_rebuilt_from_its_history(unpack, release, scenario, name, form):
+    unpack(f"{release}/{scenario}", form)
     actor = rayrdma.get_actor(name)
     actor.hold(is_picklable=True)
-    check_rows_and_rollback(actor, acknowledged(scenario)[name], name == "atomic")
+    check_rows_and_rollback(actor, acknowledged(release, scenario)[name], name == "atomic")
 
 
 @both_forms
-def test_the_command_of_an_earlier_restore_is_replayed(unpack, simulated_cluster, form):
-    unpack("8423f0c3/second-epoch", form)
+def test_the_command_of_an_earlier_restore_is_replayed(unpack, release, simulated_cluster, form):
+    unpack(f"{release}/second-epoch", form)
     desk = rayrdma.get_actor("desk")
-    assert desk.all() == acknowledged("second-epoch")
+    assert desk.all() == acknowledged(release, "second-epoch")
     simulated_cluster.restart()  # this version has stored the release's tail again
-    assert desk.all() == acknowledged("second-epoch")
+    assert desk.all() == acknowledged(release, "second-epoch")
     desk.open()
     assert result_of(desk, "shirt") == ("shirt", 1)

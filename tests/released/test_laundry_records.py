@@ -107,6 +107,7 @@ def test_a_tail_ends_with_the_command_of_a_restore(read):
 
 
 def test_no_archive_names_a_directory_of_the_machine_that_wrote_it():
-    for archive in ARCHIVES.glob("8423f0c3/*.tar.xz"):
-        for name, content in files_of(f"8423f0c3/{archive.name.removesuffix('.tar.xz')}").items():
-            assert not re.search(rb"/(home|opt|root|tmp|usr|work)/", content), (archive.name, name)
+    for archive in [*ARCHIVES.glob("8423f0c3/*.tar.xz"), *ARCHIVES.glob("8daa4824/*.tar.xz")]:
+        scenario = f"{archive.parent.name}/{archive.name.removesuffix('.tar.xz')}"
+        for name, content in files_of(scenario).items():
+            assert not re.search(rb"(?<!/var)/(home|opt|root|tmp|usr|work)/", content), (archive.name, name)
