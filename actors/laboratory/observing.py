@@ -70,6 +70,7 @@ def observe(scenario: Scenario, record: RoundRecord) -> Observation:
             if not (report.settled or report.absent or report.restarted)
         },
         absent={report.process: report.absent for report in alive if report.absent},
+        finished=frozenset(report.process for report in alive if report.settled),
         trace=trace,
         byzantine=frozenset(byzantine),
         survivors=frozenset(report.process for report in alive if has_survivors),

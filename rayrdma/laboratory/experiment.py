@@ -29,7 +29,7 @@ from rayrdma.laboratory.inputs.reference import LOGS, check_protocol, resolve
 from rayrdma.laboratory.inputs.scenario import ENGINES, Scenario, check_choice, check_size
 from rayrdma.laboratory.results.recording import Recording
 from rayrdma.laboratory.results.replay import NotReproduced, Replay, explain_changed_log, load_replay
-from rayrdma.laboratory.results.result import BLOCKED, Result
+from rayrdma.laboratory.results.result import Result
 from rayrdma.laboratory.simulator.determinism import check_deterministic
 from rayrdma.laboratory.simulator.engine import SimulatedRound, simulate
 from rayrdma.model.errors import ProtocolError, UsageError
@@ -450,8 +450,6 @@ def _run_live(scenario: Scenario, recording: Recording, progress: Progress | Non
             _report_progress(progress, recording)
             if not decided:
                 break
-        if recording.verdict == BLOCKED:
-            recording.reason = "; ".join([recording.reason, *coordinator.circumstances()])
         recording.never_struck = coordinator.never_struck()
 
 

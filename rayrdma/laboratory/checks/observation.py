@@ -65,6 +65,7 @@ class Observation:
         live: whether the run was on Ray, where times are in seconds. In the simulator they are in delays.
         unknown: the names of the attributes that the run could not determine, each with the reason.
         losses: one line for each process, memory, node or link that the run has lost so far without a planned fault.
+        finished: the live correct processes that have done all that the round requires, with or without a decision.
         holdup: why a round on Ray had not come to rest at its timeout, or None.
     """
 
@@ -91,6 +92,7 @@ class Observation:
     live: bool = False
     unknown: Mapping[str, str] = field(default_factory=dict)
     losses: Sequence[str] = ()
+    finished: frozenset[int] = frozenset()
     holdup: Holdup | None = None
     # A function, because only a result needs the costs, and only those of its last round.
     _count_costs: Callable[[], RoundCosts] | None = field(default=None, repr=False, compare=False)

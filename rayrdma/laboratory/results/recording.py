@@ -29,7 +29,8 @@ from rayrdma.model.trace import encode_trace
 
 from .folder import RunFolder
 from .replay import encode_replay
-from .result import DECIDED, DONE, UNKNOWN, CheckResult, Result, Round, judge, summarize_round
+from .result import DECIDED, DONE, Cause, CheckResult, Result, Round, summarize_round
+from .verdict import Judgement, excused, judge
 
 SIMULATED = "simulated"
 RESULT, TRACE, REPLAY, DIAGRAM = "result.json", "trace.jsonl", "replay.json", "diagram.html"
@@ -58,7 +59,7 @@ class Recording:
         machines: for each node, the processes and memories on it, such as "p0" or "m2".
         addresses: the IP address of each node, on Ray.
         never_struck: the planned crashes, restarts, pauses and partitions that have not triggered so far.
-        verdict: the verdict on the rounds so far. A run stops at the first round that does not decide.
+        judgement: the verdict on the rounds so far. A run stops at the first round that does not decide.
     """
 
     def __init__(self, scenario: Scenario, engine: str, storage: Path | str | None) -> None:
@@ -73,8 +74,7 @@ class Recording:
         self.machines: Sequence[Sequence[str]] = scenario.placement(scenario.machines or 1).parties()
         self.addresses: Sequence[str] = ()
         self.never_struck: Sequence[Fault] = ()
-        self.verdict = UNKNOWN
-        self.reason = "stopped before the first round ended"
+        self.judgement = Judgement(Cause.STOPPED, "stopped before the first round ended")
         self._storage = storage
         self._folder: RunFolder | None = None
         self._write_error: NotWritten | None = None
@@ -109,8 +109,8 @@ class Recording:
         # A single append commits the round, so an interrupt leaves it either fully recorded or not recorded at all.
         self._recorded_rounds.append((summarize_round(observation, live=choices is None), choices, size))
         self._last, self._checked = observation, checked
-        self.verdict, self.reason = judge(observation, checked, ended)
-        return self.verdict in (DECIDED, DONE)
+        self.judgement = judge(observation, checked, ended)
+        return self.judgement.verdict in (DECIDED, DONE)
 
     def result(self) -> Result:
         """Return the result of the rounds recorded so far."""
@@ -141,8 +141,11 @@ class Recording:
             first_decision_seconds=decided.first_decision_seconds,
             faults=[str(fault) for fault in scenario.faults],
             never_struck=[str(fault) for fault in self.never_struck],
-            verdict=self.verdict,
-            reason=self.reason,
+            verdict=self.judgement.verdict,
+            reason=self.judgement.reason,
+            cause=self.judgement.cause,
+            losses=[] if last is None else list(last.losses),
+            excused={} if last is None else excused(last),
             rounds=len(rounds),
             round_log=rounds,
             signatures={
@@ -195,8 +198,7 @@ class Recording:
     ) -> None:
         if error is not None and self.rounds:
             how = "interrupted" if isinstance(error, KeyboardInterrupt) else f"stopped by {type(error).__name__}"
-            self.verdict = UNKNOWN
-            self.reason = f"{how} after {self.rounds} of {self.scenario.rounds} rounds"
+            self.judgement = Judgement(Cause.STOPPED, f"{how} after {self.rounds} of {self.scenario.rounds} rounds")
         with self._deferring_write_errors():
             self._complete_folder()
         if error is not None and self._folder is not None:

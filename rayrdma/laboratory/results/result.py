@@ -1,4 +1,4 @@
-"""The `Result` that a run returns, in the simulator or on Ray, and the rules that determine its verdict.
+"""The `Result` that a run returns, in the simulator or on Ray.
 
 A *delay* is a one-way trip: a message takes one, and an operation on a memory (a server of shared registers) takes two.
 The *causal depth* of a decision is the number of delays in the chain of events that led to it.
@@ -6,23 +6,55 @@ The *causal depth* of a decision is the number of delays in the chain of events 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
+from collections.abc import Iterable
+from enum import StrEnum
+from typing import Any, TypeVar
 
 import msgspec
 
 from rayrdma.laboratory.checks.observation import Observation
-from rayrdma.laboratory.checks.outcome import blocked, must_terminate
-from rayrdma.laboratory.checks.registry import Checked
 from rayrdma.laboratory.costs import Costs
-from rayrdma.laboratory.faults.listing import MAX_FULL_LIST, list_briefly, list_parties
-from rayrdma.model.tasks import Shortfall
 from rayrdma.model.trace import as_json_value
 
 DECIDED, DONE, VIOLATED, BLOCKED, UNKNOWN = "decided", "done", "violated", "blocked", "unknown"
 EXIT_CODES = {DECIDED: 0, DONE: 0, VIOLATED: 1, BLOCKED: 2, UNKNOWN: 2}
-CUT_SHORT = "the run was cut short: it reached the limit of --max-events, or the play does not end with 'and so on'"
-STILL_ACTIVE = "processes were still active at the timeout, so their own checks saw only a part; raise --timeout"
+P = TypeVar("P")
+
+
+class Cause(StrEnum):
+    """Why a run has its verdict. Each member equals its text, which is what ``--json`` prints."""
+
+    DECIDED = "decided"
+    COMPLETED = "completed"
+    NO_DECISION_REQUIRED = "no-decision-required"
+    VIOLATION = "violation"
+    WAITING = "waiting"
+    ALL_CRASHED = "all-crashed"
+    ALL_SETTLED = "all-settled"
+    LOST = "lost"
+    CUT_OFF = "cut-off"
+    EVENT_LIMIT = "event-limit"
+    STILL_ACTIVE = "still-active"
+    SLOW_ACTOR = "slow-actor"
+    OWN_CODE = "own-code"
+    CHECK_NOT_RUN = "check-not-run"
+    STOPPED = "stopped"
+
+    @property
+    def verdict(self) -> str:
+        """The verdict of a run that has this cause."""
+        return _VERDICTS.get(self, UNKNOWN)
+
+
+_VERDICTS = {
+    Cause.DECIDED: DECIDED,
+    Cause.COMPLETED: DONE,
+    Cause.NO_DECISION_REQUIRED: DONE,
+    Cause.VIOLATION: VIOLATED,
+    Cause.WAITING: BLOCKED,
+    Cause.ALL_CRASHED: BLOCKED,
+    Cause.ALL_SETTLED: BLOCKED,
+}
 
 
 class Round(msgspec.Struct, frozen=True):
@@ -88,6 +120,12 @@ class Result(msgspec.Struct, frozen=True):
             the given operation.
         verdict: ``decided``, ``done``, ``violated``, ``blocked`` or ``unknown``.
         reason: a one-line explanation of the verdict. For a blocked run, the wait that can never end.
+        cause: the reason as data, an enum whose members equal their text. ``done`` has the causes ``completed`` and
+            ``no-decision-required``; ``blocked`` has ``waiting``, ``all-crashed`` and ``all-settled``; ``unknown`` has
+            ``lost``, ``cut-off``, ``event-limit``, ``still-active``, ``slow-actor``, ``own-code``, ``check-not-run``
+            and ``stopped``. The others are ``decided`` and ``violation``.
+        losses: one line for each unplanned loss of a process, a memory, a node or a link, over all rounds.
+        excused: maps each live process ("p0") that had no need to decide in the last round, and did not, to the reason.
         signatures: maps each process ("p0") that used signatures in the last round to ``{"made": ..., "verified":
             ...}``.
         refused_by_devices: maps a process ("p0") to the number of its operations that RDMA devices rejected, over all
@@ -138,6 +176,9 @@ class Result(msgspec.Struct, frozen=True):
     check_results: list[CheckResult] = []
     costs: Costs | None = None
     first_decision_costs: Costs | None = None
+    cause: Cause = Cause.STOPPED
+    losses: list[str] = []
+    excused: dict[str, str] = {}
 
     @property
     def exit_code(self) -> int:
@@ -167,70 +208,9 @@ def summarize_round(observation: Observation, live: bool) -> Round:
     return Round(first.depth, seconds, first.process, len(delays), delays, observation.rounds_taken, refused, slots)
 
 
-def judge(observation: Observation, checked: Sequence[Checked], ended: bool) -> tuple[str, str]:
-    """Return the verdict on one round, and the reason for it.
-
-    Args:
-        ended: True if no further event was possible in the round; False if it was cut short.
-    """
-    if violations := [each.violation for each in checked if each.violation is not None]:
-        return VIOLATED, str(violations[0])
-    if waits := blocked(observation):
-        return BLOCKED, "; ".join(_describe_waits(waits))
-    if not ended:
-        return UNKNOWN, STILL_ACTIVE if observation.live else CUT_SHORT
-    if missed := [each for each in checked if each.is_required and each.not_run]:
-        return UNKNOWN, f"the check {missed[0].check.__name__} could not run: {missed[0].not_run}"
-    if not observation.protocol.decides:
-        return DONE, "every live process completed its work"
-    if not observation.decisions and not must_terminate(observation):
-        return DONE, "no process decided, and the problem requires no decision in this run"
-    if not observation.decisions:
-        return BLOCKED, "no process is left to decide"
-    last = max(decided.slot for decided in observation.decisions)
-    if last:
-        return DECIDED, f"{last} slots were decided, and every request was answered"
-    values = sorted({repr(decided.value) for decided in observation.decisions})
-    absent = "".join(f"; {each}" for each in _describe_absences(observation.absent))
-    decided = f"{len(observation.decisions)} of {observation.n} processes decided"
-    return DECIDED, f"{decided} {list_briefly(values, ' and ')}{absent}"
-
-
-MAX_LISTED_WAITERS = 5
-"""At most this many processes with the same wait are listed individually. A larger group is shown as a count."""
-MAX_LISTED_WAITS = 4
-"""If many processes wait, only this many of the most common waits are listed."""
-
-
-def _group_by_text(texts: Mapping[int, str]) -> dict[str, list[int]]:
-    groups: dict[str, list[int]] = {}
-    for id, text in texts.items():
-        groups.setdefault(text, []).append(id)
+def group_by_value(decisions: Iterable[tuple[P, Any]]) -> dict[str, list[P]]:
+    """Return the processes that decided each value, by the value's text."""
+    groups: dict[str, list[P]] = {}
+    for process, value in decisions:
+        groups.setdefault(repr(value), []).append(process)
     return groups
-
-
-def _describe_absences(absent: Mapping[int, str]) -> Iterator[str]:
-    for why, ids in _group_by_text(absent).items():
-        if len(ids) <= MAX_FULL_LIST:
-            yield from (f"p{id} {why}" for id in ids)
-        else:
-            yield f"each of {list_parties([f'p{id}' for id in ids])} {why}"
-
-
-def _describe_waits(undecided: Mapping[int, str]) -> Iterator[str]:
-    groups = [*_group_by_text(undecided).items()]
-    is_long = len(undecided) > MAX_FULL_LIST and len(groups) > MAX_LISTED_WAITS
-    if is_long:
-        # An unmet quorum explains the most, even if only the leader reports it.
-        groups.sort(key=lambda group: (not isinstance(group[0], Shortfall), -len(group[1])))
-    for what, (first, *others) in groups[: MAX_LISTED_WAITS if is_long else None]:
-        if len(others) < (1 if is_long else MAX_LISTED_WAITERS):
-            yield from (f"p{id} {_wait(what)}" for id in (first, *others))
-        else:
-            yield f"p{first} and {len(others)} more{':' if isinstance(what, Shortfall) else ' wait for'} {what}"
-    if is_long:
-        yield f"{sum(len(ids) for _, ids in groups[MAX_LISTED_WAITS:])} more with other waits"
-
-
-def _wait(what: str) -> str:
-    return what if isinstance(what, Shortfall) else f"waits for {what}"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Iterator
 
@@ -15,12 +14,11 @@ from rayrdma.terminal import show_facts
 
 from .folder import full_path
 from .quantities import format_count, format_party_counts, percentile, round_trips, seconds
-from .result import BLOCKED, DECIDED, DONE, UNKNOWN, VIOLATED, Result
+from .result import BLOCKED, DECIDED, DONE, UNKNOWN, VIOLATED, Result, group_by_value
+from .verdict import describe_excused
 
 COLOURS = {DECIDED: "green", DONE: "green", VIOLATED: "red", BLOCKED: "yellow", UNKNOWN: "yellow"}
 MAX_NAMED_CHECKS = 3
-_ABSENCES = re.compile(r"; ((?:p\d+|each of \d[^;]*) (?:was cut off|is on a machine)[^'\"]*)$")
-"""The end of a reason that names the correct processes for which a round did not wait."""
 
 
 def show_result(console: Console, result: Result) -> None:
@@ -42,8 +40,8 @@ def _result_rows(result: Result) -> Iterator[tuple[str, str]]:
         yield from _log_rows(result)
     else:
         yield from _decision_rows(result)
-    if result.verdict == DECIDED and (absences := _ABSENCES.search(result.reason)):
-        yield "undecided", absences[1]
+    if result.verdict == DECIDED and result.excused:
+        yield "undecided", "; ".join(describe_excused(result.excused))
     times = [round.first_decision_seconds for round in result.round_log if round.first_decision_seconds is not None]
     if len(times) == 1:
         yield "time", f"{seconds(times[0])} to the first decision"
@@ -66,6 +64,8 @@ def _result_rows(result: Result) -> Iterator[tuple[str, str]]:
     never_struck = set(result.never_struck)
     faults = [f"{fault} (never triggered)" if fault in never_struck else fault for fault in result.faults]
     yield "faults", list_faults(faults) or "none"
+    if result.losses:
+        yield "losses", list_briefly(result.losses, "; ")
     if result.promises:
         yield "note", result.promises
     if result.signatures:
@@ -114,9 +114,7 @@ def _check_rows(result: Result) -> Iterator[tuple[str, str]]:
 
 def _decision_rows(result: Result) -> Iterator[tuple[str, str]]:
     """Yield the rows that show which processes decided which value, and after how many delays."""
-    deciders: dict[str, list[str]] = {}
-    for process, value in result.decisions.items():
-        deciders.setdefault(repr(value), []).append(process)
+    deciders = group_by_value(result.decisions.items())
     rows = [f"{value} by {list_parties(processes)}" for value, processes in deciders.items()]
     yield from (("decision", row) for row in (rows if len(rows) <= MAX_FULL_LIST else [list_briefly(rows, "; ")]))
     if result.first_decision_delays is not None:

@@ -47,6 +47,7 @@ def observe(kernel: Kernel) -> Observation:
         inputs=kernel.inputs,
         decisions=tuple(kernel.decisions),  # a tuple, so that a check cannot modify it
         undecided=kernel.waits() if kernel.quiescent else {},
+        finished=frozenset(filter(kernel.has_finished, up)),
         trace=trace,
         byzantine=byzantine,
         survivors=frozenset(up if at_rest else ()),

@@ -26,5 +26,5 @@ def test_the_result_says_that_the_order_is_unknown():
     reports = [InstanceReport(id, False, None, 0, 0.0, 0.0, False, "", None, settled=True) for id in range(3)]
     recording = Recording(scenario, "ray", None)
     recording.add(observe(scenario, RoundRecord(reports, why_no_trace=why_no_trace)))
-    assert recording.verdict == "unknown"
-    assert recording.reason.startswith("the check one_holder could not run: over verbs, the order of the operations")
+    assert recording.judgement.verdict == "unknown"
+    assert recording.judgement.reason.startswith("the check one_holder could not run: over verbs, the order of the")

@@ -24,7 +24,7 @@ from rayrdma.laboratory.checks.locate import locate_violation
 from rayrdma.laboratory.checks.registry import demands_trace, run_checks
 from rayrdma.laboratory.inputs import event_limit
 from rayrdma.laboratory.inputs.reference import resolve
-from rayrdma.laboratory.results.result import judge
+from rayrdma.laboratory.results.verdict import judge
 from rayrdma.laboratory.simulator.engine import simulate
 from tests.cli.command import Command
 from tests.laboratory.checks.cases import PROBLEMS, NoLock, SpinLock, cases, names_with, one_holder
@@ -76,7 +76,7 @@ def test_a_check_that_reads_what_a_run_lacks_makes_the_verdict_unknown_even_if_i
     lacking = replace(observed(protocol), trace=None, unknown={"trace": "it is lost"})
     *_, first, second = checked = run_checks(lacking)
     assert (first.status, second.status) == ("held", "not run")
-    assert judge(lacking, checked, True) == ("unknown", "the check careless could not run: it is lost")
+    assert judge(lacking, checked, True) == ("check-not-run", "the check careless could not run: it is lost")
 
 
 @pytest.mark.parametrize("error", [KeyError("x"), SystemExit(0)])

@@ -27,7 +27,8 @@ from rayrdma.laboratory.faults.byzantine.voting import TwoProposals
 from rayrdma.laboratory.faults.byzantine.worlds import TwoWorlds
 from rayrdma.laboratory.faults.plan import After, Byzantine, Crash, Pause
 from rayrdma.laboratory.inputs.scenario import Scenario
-from rayrdma.laboratory.results.result import BLOCKED, DECIDED, VIOLATED, judge
+from rayrdma.laboratory.results.result import BLOCKED, DECIDED, VIOLATED
+from rayrdma.laboratory.results.verdict import judge
 from rayrdma.laboratory.simulator.engine import simulate
 from rayrdma.laboratory.simulator.schedule import Schedule
 from rayrdma.model.graph import Graph
@@ -336,7 +337,8 @@ def measure(bound: Bound, seeds: Sequence[int], progress: Callable[[], None] = l
         observation: Observation = simulated.observation
         checked = run_checks(observation)
         violations = [each.violation for each in checked if each.violation is not None]
-        verdict, reason = judge(observation, checked, simulated.is_over)
+        cause, reason = judge(observation, checked, simulated.is_over)
+        verdict = cause.verdict
         verdicts[verdict] = verdicts.get(verdict, 0) + 1
         disagreed = any(violation.check == "agreement" for violation in violations)
         disagreements += disagreed

@@ -8,18 +8,18 @@ from typing import Any, NamedTuple
 import msgspec
 
 from rayrdma.actors.laboratory.by_value import load
-from rayrdma.actors.laboratory.wiring import MAY_NEED_TIME, OWN_CODE
 from rayrdma.clusters.capacity import NotEnoughMemory
 from rayrdma.clusters.isolation import TimedOut
 from rayrdma.clusters.tolerance import partition_bound
 from rayrdma.laboratory.costs import Costs
 from rayrdma.laboratory.experiment import Experiment, RunConfig, ScalingConfig, record_run
+from rayrdma.laboratory.faults.listing import list_briefly
 from rayrdma.laboratory.faults.plan import CrashSet
 from rayrdma.laboratory.inputs.crash_sets import certified_survivors, crash_count
 from rayrdma.laboratory.inputs.scenario import check_size
 from rayrdma.laboratory.results.recording import Recording
 from rayrdma.laboratory.results.replay import Replay
-from rayrdma.laboratory.results.result import BLOCKED, CUT_SHORT, DECIDED, UNKNOWN, VIOLATED, Result
+from rayrdma.laboratory.results.result import DECIDED, UNKNOWN, VIOLATED, Cause, Result
 from rayrdma.laboratory.studies.scale.ballots import run_ballots
 from rayrdma.laboratory.studies.scale.run import ScaleConfig, run_scale
 from rayrdma.model.errors import EnvironmentProblem, NoSuchRegister, RayrdmaError, UsageError, ValueTooLarge
@@ -27,7 +27,7 @@ from rayrdma.model.protocol import Protocol, tolerated_failures
 from rayrdma.protocols.mm_broadcast import byzantine_tolerance
 from rayrdma.protocols.mm_paxos import MMPaxos
 
-from .grid import ARRAY, LIVE, SIMULATED, Job
+from .grid import ARRAY, SIMULATED, Job
 from .rows import ERROR, INVALID, LOST, TIMEOUT, Row
 from .topologies import build_graph
 
@@ -35,6 +35,7 @@ MAX_EXACT_PROCESSES = 40
 """The largest graph, in processes, whose exact tolerance the solver computes. That takes a few seconds."""
 DELAYS_PER_BEN_OR_ROUND = 6
 """In the array engine, each of a round's two phases is a swap and a message, for all processes together."""
+_AT_TIMEOUT = Cause.STILL_ACTIVE, Cause.SLOW_ACTOR, Cause.OWN_CODE
 
 
 class Measured(NamedTuple):
@@ -66,7 +67,7 @@ def measure(job: Job) -> Measured:
         if job.settings.engine == ARRAY:
             return Measured(_run_arrays(job))
         recording = record_run(_experiment(job))
-        row = _row(job, recording.result())
+        row = result_row(job, recording.result())
         return Measured(row, _replay_file(job, recording) if row.verdict == VIOLATED else None)
     except BaseException as error:  # no Ctrl-C reaches a worker, so even a KeyboardInterrupt is the protocol's own
         return Measured(failure_row(job, error))
@@ -84,13 +85,7 @@ def check_live(job: Job) -> Row | None:
 
 def measure_live(job: Job) -> Measured:
     """Run a point on Ray, with this process as the driver."""
-    result = _experiment(job).run()
-    assert result.costs is not None
-    # A sweep's own crashes precede the round, so whoever is missing was lost by accident, or hangs.
-    if result.costs.uncounted and result.verdict != VIOLATED and OWN_CODE not in result.reason:
-        missing = f"{result.costs.uncounted} processes were lost with their actors or nodes"
-        return Measured(job.row(LOST, f"{missing}: {result.reason}"))
-    return Measured(_row(job, result))
+    return Measured(result_row(job, _experiment(job).run()))
 
 
 def failure_row(job: Job, error: BaseException) -> Row:
@@ -131,15 +126,15 @@ def _experiment(job: Job) -> Experiment:
     return Experiment(load(job.protocol.pickled), scaling=scaling, run=config, faults=faults)
 
 
-def _row(job: Job, result: Result) -> Row:
-    verdict = result.verdict
-    if (
-        job.settings.engine == LIVE
-        and verdict == BLOCKED
-        and (MAY_NEED_TIME in result.reason or OWN_CODE in result.reason)
-    ):
-        verdict = TIMEOUT
-    reason = "the run reached its limit of events; raise --max-events" if result.reason == CUT_SHORT else result.reason
+def result_row(job: Job, result: Result) -> Row:
+    """Return the row of a point that has run to its end."""
+    # Even a decision is no measurement of this point, because it was reached with other faults than the row states.
+    if result.losses and result.cause is not Cause.VIOLATION:
+        return job.row(LOST, list_briefly(result.losses, "; "))
+    verdict = TIMEOUT if result.cause in _AT_TIMEOUT else result.verdict
+    reason = result.reason
+    if result.cause is Cause.EVENT_LIMIT:  # its own reason also mentions plays
+        reason = "the run reached its limit of events; raise --max-events"
     tolerated = None
     if job.family is None:
         protocol: type[Protocol] = load(job.protocol.pickled)

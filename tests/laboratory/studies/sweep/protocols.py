@@ -37,3 +37,13 @@ class Fails(Plain):
 
 class Formula(Plain):
     name = '=HYPERLINK("x") <b>$_$</b> 名'
+
+
+class Service(Plain):
+    name = "service"
+    decides = False
+    problem = ()
+    clients = 8
+
+    async def propose(self, value):
+        self.settled = True

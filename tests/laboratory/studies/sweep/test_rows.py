@@ -12,6 +12,9 @@ import pytest
 import rayrdma
 from rayrdma import CrashSet, Experiment, RunConfig, ScalingConfig, Sweep, UsageError, make_topology
 from rayrdma.cli import main
+from rayrdma.laboratory.results.result import Cause
+from rayrdma.laboratory.studies.sweep.measure import result_row
+from rayrdma.laboratory.studies.sweep.saved import SavedRows
 from tests.laboratory.results.pages import Page
 from tests.laboratory.studies.sweep import protocols
 
@@ -86,6 +89,32 @@ def test_a_point_that_fails_is_a_row_and_the_others_run(tmp_path):
 
     assert Sweep(names, **options).run(tmp_path).new_runs == 1  # the lost one
     assert Sweep(names, **options | {"timeout": 1}).run(tmp_path).new_runs == 2
+
+
+@pytest.mark.parametrize(
+    ("cause", "losses", "verdict"),
+    [
+        (Cause.DECIDED, ["node0 has lost m1"], "lost"),
+        (Cause.LOST, ["node0 has lost m1"], "lost"),
+        (Cause.VIOLATION, ["node0 has lost m1"], "violated"),
+        (Cause.WAITING, [], "blocked"),
+        (Cause.STILL_ACTIVE, [], "timeout"),
+        (Cause.SLOW_ACTOR, [], "timeout"),
+        (Cause.OWN_CODE, [], "timeout"),
+    ],
+)
+def test_the_verdict_of_a_live_row_follows_from_the_cause_and_the_losses(cause, losses, verdict, tmp_path):
+    grid = Sweep(["paxos"], processes=[3], engine="ray")._grid
+    (point,) = grid.points()
+    result = msgspec.structs.replace(Experiment("paxos").run(), verdict=cause.verdict, cause=cause, losses=losses)
+    row = result_row(grid.job(point), result)
+    assert row.verdict == verdict
+    SavedRows(tmp_path, grid).add(row, None)
+    assert (point in SavedRows(tmp_path, grid).rows) == (verdict != "lost")
+
+
+def test_clients_add_no_fault_tolerance(tmp_path):
+    assert [*read(Sweep([protocols.Service], processes=[3]).run(tmp_path)).tolerated] == [1]
 
 
 def test_a_name_stays_text(tmp_path):
