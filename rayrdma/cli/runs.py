@@ -162,7 +162,7 @@ def run(
         unit = "seconds" if engine == "ray" else "delays"
         warn(
             f"{list_faults(result.never_struck, ' and ')} never triggered, so the verdict does not cover that; "
-            f"use an earlier time (in {unit}), an operation that the run reaches, or more --rounds"
+            f"use an earlier time (in {unit}), an operation that the run reaches, a larger set, or more --rounds"
         )
     return result.exit_code
 

@@ -190,11 +190,12 @@ class Experiment:
         machines = self._node_count(single_node)
         if self.scaling.placement == "STRICT_SPREAD":  # a node gets one actor, however many cores it has
             per_actor = len(single_node.processes[0])
+        faults, empty_faults = self._expand_faults(place(machines, per_actor).parties() if machines else (), n)
         return Scenario(
             protocol=protocol,
             inputs=inputs,
             memories=memories,
-            faults=self._expand_faults(place(machines, per_actor).parties() if machines else (), n),
+            faults=faults,
             seed=self.config.seed,
             rounds=self.config.rounds,
             schedule=self.config.schedule,
@@ -208,17 +209,30 @@ class Experiment:
             machines=machines,
             needs=Needs(self.scaling.resources, self.scaling.labels),
             max_events=self.config.max_events,
+            empty_faults=empty_faults,
         )
 
-    def _expand_faults(self, nodes: Sequence[Sequence[str]], n: int) -> tuple[Fault, ...]:
-        """Return the faults of single parties that the given ones stand for. ``nodes`` lists each node's parties."""
+    def _expand_faults(
+        self, nodes: Sequence[Sequence[str]], n: int
+    ) -> tuple[tuple[Fault, ...], tuple[CrashSet | MachineCrash, ...]]:
+        """Return the faults of single parties that the given ones stand for, and the given ones that stand for none.
+
+        Args:
+            nodes: the parties on each node.
+        """
         faults = [*expand_node_faults((each for each in self.faults if not isinstance(each, CrashSet)), nodes)]
+        empty: list[CrashSet | MachineCrash] = [
+            each for each in self.faults if isinstance(each, MachineCrash) and not nodes[each.machine]
+        ]
         for crash_set in self.faults:
             if isinstance(crash_set, CrashSet):
                 from rayrdma.laboratory.inputs.crash_sets import choose_crashes  # imported late: loads NumPy
 
-                faults += choose_crashes(crash_set, faults, n, self.scaling.topology, self.config.seed)
-        return tuple(faults)
+                crashes = choose_crashes(crash_set, faults, n, self.scaling.topology, self.config.seed)
+                faults += crashes
+                if crash_set.is_unmet_by(len(crashes)):
+                    empty.append(crash_set)
+        return tuple(faults), tuple(empty)
 
     def _node_count(self, actors: Placement) -> int | None:
         """Return the number of nodes that the placement strategy requires, or None to use all available nodes."""
@@ -376,8 +390,7 @@ def replay(file: Path | str, storage: Path | str | None = None) -> Result:
     with Recording(scenario, "sim", storage) as recording, explain_changed_log(file, recorded):
         try:
             for simulated in simulate(scenario, recorded.choices):
-                recording.add(simulated.observation, simulated.is_over, simulated.choices)
-                recording.never_struck = simulated.never_struck
+                recording.add_simulated(simulated)
                 digest.update(encode_trace(list(simulated.observation.trace)))
         except UsageError as error:
             raise NotReproduced(f"{file} is not reproduced: {error}") from error
@@ -415,8 +428,7 @@ def _run_simulated(scenario: Scenario, recording: Recording, progress: Progress 
     for simulated in simulate(scenario):
         if recording.rounds == 0 and _has_user_code(scenario):
             _check_deterministic(scenario, simulated)
-        decided = recording.add(simulated.observation, simulated.is_over, simulated.choices)
-        recording.never_struck = simulated.never_struck
+        decided = recording.add_simulated(simulated)
         _report_progress(progress, recording)
         if not decided:
             break

@@ -40,7 +40,6 @@ def test_the_summary_says_the_same(rayrdma: Command) -> None:
     assert f" {Path.cwd()}/runs/disk-paxos/" in finished.output
 
 
-@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("faults", "never"),
     [
@@ -52,12 +51,17 @@ def test_the_summary_says_the_same(rayrdma: Command) -> None:
         (["--pause", "p0@1-9,p0@50-60,p1@2-9"], "p0@50-60"),
         (["--partition", "p0|m0@1-4"], ""),
         (["--partition", "p0|m0@50-60"], "p0|m0@50-60"),
+        (["--crash", "p0@write:99"], "p0@write:99"),
+        (["--crash", "random:0.1"], "random:0.1@0"),
+        (["--crash", "random:0"], ""),
+        (["--crash", "node3@1", "--machines", 4], "node3@1"),
+        (["--crash", "node2@99", "--machines", 3], "p2@99,m2@99"),
     ],
 )
 def test_a_fault_that_never_struck_is_said_so(rayrdma: Command, faults: list[object], never: str) -> None:
     finished = rayrdma("run", "protected-memory-paxos", *faults, "--json")
     told = finished.json["never_struck"]
-    assert finished.code == (0 if finished.json["verdict"] == "decided" else 2)
+    assert finished.code == (0 if finished.json["verdict"] == "decided" and not never else 2)
     warning = f"rayrdma: warning: {' and '.join(told)} never triggered" if told else ""
     assert finished.errors.partition(", so ")[0] == warning
     assert told == [fault for fault in never.split(",") if fault]
@@ -65,6 +69,24 @@ def test_a_fault_that_never_struck_is_said_so(rayrdma: Command, faults: list[obj
     assert shown.count("(never triggered)") == len(told)
     assert all(f"{fault} (never triggered)" in shown for fault in told)
     assert shown.splitlines()[0].endswith("never triggered") == bool(told)
+
+
+def test_a_play_and_a_replay_that_lack_a_fault_do_not_succeed(rayrdma: Command) -> None:
+    for crash, code in ("p2@write:99", 2), ("p2@0", 0):
+        Path("play.txt").write_text(f"protocol protected-memory-paxos\ncrash {crash}\nand so on\n")
+        for command in ("play", "play.txt"), ("replay", "runs/protected-memory-paxos/latest/replay.json"):
+            finished = rayrdma(*command, "--json")
+            assert (finished.code, finished.json["verdict"]) == (code, "decided")
+
+
+@pytest.mark.parametrize("protocol", ["hybrid-ben-or", "mm-paxos"])
+@pytest.mark.parametrize(("fraction", "never"), [(0.01, ["random:0.01@0"]), (0, []), (0.1, [])])
+def test_a_large_run_in_which_nobody_crashes_does_not_succeed(
+    rayrdma: Command, protocol: str, fraction: float, never: list[str]
+) -> None:
+    system = "--protocol", protocol, "--topology", "ring", "--processes", 20, "--engine", "sim"
+    finished = rayrdma("scale", *system, "--crash", "random", "--fraction", fraction, "--json")
+    assert (finished.code, finished.json["never_struck"]) == (2 if never else 0, never)
 
 
 @pytest.mark.parametrize(
@@ -167,7 +189,7 @@ def test_an_own_seed_gives_an_own_run(rayrdma: Command, tmp_path: Path, protocol
 
 @pytest.mark.slow
 def test_the_same_seed_gives_the_same_trace_in_another_process(tmp_path: Path) -> None:
-    arguments = ["run", "protected-memory-paxos", "--schedule", "adversary", "--seed", "5", "--crash", "p1@write:3"]
+    arguments = ["run", "protected-memory-paxos", "--schedule", "adversary", "--seed", "5", "--crash", "p1@3"]
     for hash_seed in ("0", "4242"):
         subprocess.run(
             [sys.executable, "-m", "rayrdma", *arguments, "--out", f"runs{hash_seed}"],

@@ -22,6 +22,8 @@ RUNS = json.loads(files_of("8daa4824/replays")["index.json"])
 RUNS_OF_8423F0C3 = [json.loads(line) for line in (ARCHIVES / "8423f0c3/replays.jsonl").read_text().splitlines()]
 NOT_MEASURED = {"reason", "replay", "command", "version", "digest"}
 """The columns in which a later version may describe the same run differently."""
+LACK_A_FAULT = {"56-disk-paxos.json"}
+"""The runs in which a fault never strikes. Up to 0.5.0, their exit code was 0 nevertheless."""
 
 Row = dict[str, str]
 
@@ -69,7 +71,7 @@ def continue_sweep(name: str, folder: Path) -> list[Row]:
 @pytest.mark.parametrize("run", RUNS, ids=lambda run: run["file"])
 def test_a_recorded_run_is_reproduced(command: Command, run: dict[str, Any]) -> None:
     finished = command("replay", run["file"], "--json")
-    assert finished.code == run["exit"], finished.errors
+    assert finished.code == (2 if run["file"] in LACK_A_FAULT else run["exit"]), finished.errors
     assert (finished.json["verdict"], finished.json["decisions"]) == (run["verdict"], run["decisions"])
 
 

@@ -318,6 +318,14 @@ class CrashSet:
         if self.choice == "random" and self.fraction is None:
             raise UsageError("random crashes need the fraction of the processes that crash, as in random:0.6")
 
+    def __str__(self) -> str:
+        fraction = "" if self.fraction is None else f":{self.fraction:g}"
+        return f"{self.choice}{fraction}@{self.at if isinstance(self.at, After) else f'{self.at:g}'}"
+
+    def is_unmet_by(self, crashed: int) -> bool:
+        """Return whether the set asks for crashes and has selected nobody. A fraction of 0 asks for none."""
+        return not crashed and self.fraction != 0
+
 
 Fault = Crash | Restart | Pause | Byzantine | LostCompletion | ClockSkew | Partition
 

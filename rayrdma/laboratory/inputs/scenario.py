@@ -10,7 +10,7 @@ from rayrdma.clusters.needs import ANY, Needs
 from rayrdma.clusters.placement import Placement
 from rayrdma.laboratory.faults.behaviour import Behaviour
 from rayrdma.laboratory.faults.byzantine import check_behaviour_fits
-from rayrdma.laboratory.faults.plan import Byzantine, Fault, check_faults
+from rayrdma.laboratory.faults.plan import Byzantine, CrashSet, Fault, MachineCrash, check_faults
 from rayrdma.laboratory.inputs.event_limit import default_event_limit
 from rayrdma.model.errors import UsageError
 from rayrdma.model.graph import Graph
@@ -38,6 +38,7 @@ class Scenario:
         graph: the shared-memory graph, in which each process owns one memory and reaches only its neighbours' memories.
             If None, every process reaches every memory.
         needs: the resources and labels that a Ray node must have to be used.
+        empty_faults: the requested crashes of sets and nodes that contain no party, and so can never strike.
     Raises:
         UsageError: the scenario is invalid. The message says how to fix it.
     """
@@ -59,6 +60,7 @@ class Scenario:
     machines: int | None = None
     needs: Needs = ANY
     max_events: int | None = None
+    empty_faults: tuple[CrashSet | MachineCrash, ...] = ()
 
     def __post_init__(self) -> None:
         if not self.inputs:

@@ -23,5 +23,5 @@ def record_finding(finding: Finding, storage: Path | str | None) -> Result | Non
     scenario = replace(finding.case.scenario, trace=True)  # also draw the diagram
     with Recording(scenario, "sim", storage) as recording:
         for simulated in simulate(scenario, [finding.case.record(finding.choices)]):
-            recording.add(simulated.observation, simulated.is_over, simulated.choices)
+            recording.add_simulated(simulated)
     return recording.result()

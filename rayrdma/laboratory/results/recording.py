@@ -20,7 +20,7 @@ from rayrdma.laboratory.costs import Costs
 from rayrdma.laboratory.faults.plan import Crash, Fault, Restart
 from rayrdma.laboratory.faults.tolerance import has_graph_tolerance, tolerance_on, unmet_condition
 from rayrdma.laboratory.inputs.scenario import Scenario
-from rayrdma.laboratory.simulator.engine import Choices
+from rayrdma.laboratory.simulator.engine import Choices, SimulatedRound
 from rayrdma.laboratory.simulator.watchdog import Watchdog
 from rayrdma.model.errors import NotWritten
 from rayrdma.model.graph import reachable_memories
@@ -58,7 +58,7 @@ class Recording:
         messages: the name of the transport that carries messages.
         machines: for each node, the processes and memories on it, such as "p0" or "m2".
         addresses: the IP address of each node, on Ray.
-        never_struck: the planned crashes, restarts, pauses and partitions that have not triggered so far.
+        never_struck: the planned faults that have not triggered so far.
         judgement: the verdict on the rounds so far. A run stops at the first round that does not decide.
     """
 
@@ -112,6 +112,11 @@ class Recording:
         self.judgement = judge(observation, checked, ended)
         return self.judgement.verdict in (DECIDED, DONE)
 
+    def add_simulated(self, simulated: SimulatedRound) -> bool:
+        """Record a simulated round as `add` does, together with the faults that have not struck."""
+        self.never_struck = simulated.never_struck
+        return self.add(simulated.observation, simulated.is_over, simulated.choices)
+
     def result(self) -> Result:
         """Return the result of the rounds recorded so far."""
         last, scenario = self._last, self.scenario
@@ -139,8 +144,8 @@ class Recording:
             slots={f"p{decision.process}": decision.slot for decision in decisions if decision.slot},
             first_decision_delays=decided.first_decision_delays,
             first_decision_seconds=decided.first_decision_seconds,
-            faults=[str(fault) for fault in scenario.faults],
-            never_struck=[str(fault) for fault in self.never_struck],
+            faults=[str(fault) for fault in (*scenario.faults, *scenario.empty_faults)],
+            never_struck=[str(fault) for fault in (*self.never_struck, *scenario.empty_faults)],
             verdict=self.judgement.verdict,
             reason=self.judgement.reason,
             cause=self.judgement.cause,

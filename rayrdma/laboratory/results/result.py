@@ -6,7 +6,7 @@ The *causal depth* of a decision is the number of delays in the chain of events 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from enum import StrEnum
 from typing import Any, TypeVar
 
@@ -116,8 +116,8 @@ class Result(msgspec.Struct, frozen=True):
         first_decision_delays: the delays until the first decision, in the last round that decided.
         first_decision_seconds: the time until the first decision, in the last round that decided. None in the
             simulator.
-        never_struck: the planned faults that never triggered, because the run ended first or the process never reached
-            the given operation.
+        never_struck: the planned faults that never triggered, because the run ended first, the process never reached
+            the given operation, or the set or node contains nobody.
         verdict: ``decided``, ``done``, ``violated``, ``blocked`` or ``unknown``.
         reason: a one-line explanation of the verdict. For a blocked run, the wait that can never end.
         cause: the reason as data, an enum whose members equal their text. ``done`` has the causes ``completed`` and
@@ -182,12 +182,17 @@ class Result(msgspec.Struct, frozen=True):
 
     @property
     def exit_code(self) -> int:
-        """The command's exit code: 0 for decided or done, 1 for violated, 2 for blocked or unknown."""
-        return EXIT_CODES[self.verdict]
+        """The command's exit code: 1 if violated, 2 if blocked, unknown or a fault never struck, and otherwise 0."""
+        return exit_code_of(self.verdict, self.never_struck)
 
     def json(self) -> bytes:
         """Encode the result as one JSON object."""
         return msgspec.json.encode(with_json_decisions(self))
+
+
+def exit_code_of(verdict: str, never_struck: Sequence[str]) -> int:
+    """Return the exit code of a run. One that lacked a requested fault has not tested what was asked."""
+    return EXIT_CODES[verdict] or (EXIT_CODES[UNKNOWN] if never_struck else 0)
 
 
 def with_json_decisions(result: Result) -> Result:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from rich.console import Console
 
@@ -23,14 +23,15 @@ MAX_NAMED_CHECKS = 3
 
 def show_result(console: Console, result: Result) -> None:
     """Print the summary of a run."""
-    verdict = result.verdict, f"bold {COLOURS[result.verdict]}"
+    show_facts(console, result.protocol, headline(result.verdict, result.never_struck), _result_rows(result))
+
+
+def headline(verdict: str, never_struck: Sequence[str]) -> tuple[str, str]:
+    """Return the text and the style of a run's verdict."""
     # Make clear that the run did not survive these faults: they never happened.
-    if result.never_struck and result.verdict in (DECIDED, DONE):
-        verdict = (
-            f"{result.verdict}, but {format_count(len(result.never_struck), 'fault')} never triggered",
-            "bold yellow",
-        )
-    show_facts(console, result.protocol, verdict, _result_rows(result))
+    if never_struck and verdict in (DECIDED, DONE):
+        return f"{verdict}, but {format_count(len(never_struck), 'fault')} never triggered", "bold yellow"
+    return verdict, f"bold {COLOURS[verdict]}"
 
 
 def _result_rows(result: Result) -> Iterator[tuple[str, str]]:

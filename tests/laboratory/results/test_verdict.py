@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 from rich.console import Console
 
-from rayrdma import Crash, Experiment, Protocol, Record, Restart, RunConfig
+from rayrdma import After, ClockSkew, Crash, Experiment, LostCompletion, Protocol, Record, Restart, RunConfig
 from rayrdma.laboratory.checks.observation import Holdup
 from rayrdma.laboratory.results.recording import Recording
 from rayrdma.laboratory.results.result import Cause, Result
@@ -89,6 +89,20 @@ def test_the_reason_is_rendered_from_the_cause(protocol, faults, verdict, cause,
 def test_a_run_that_is_cut_short_has_that_cause():
     result = Experiment("paxos", run=RunConfig(max_events=2)).run()
     assert (result.verdict, result.cause) == ("unknown", "event-limit")
+
+
+@pytest.mark.parametrize(
+    ("protocol", "fault", "code"),
+    [
+        ("disk-paxos", LostCompletion(0, 1, After("write", 1)), 0),
+        ("disk-paxos", LostCompletion(0, 1, After("swap", 1)), 2),
+        (acting("decide"), ClockSkew(0, 2, 10), 0),
+        ("paxos", ClockSkew(2, 2, 10), 2),
+    ],
+)
+def test_a_fault_that_never_strikes_is_no_success(protocol, fault, code):
+    result = Experiment(protocol, faults=[fault]).run()
+    assert (result.verdict, result.never_struck, result.exit_code) == ("decided", [str(fault)] if code else [], code)
 
 
 def test_the_reference_names_every_cause():

@@ -11,7 +11,7 @@ from rayrdma.clusters.capacity import format_byte_count, require_bytes
 from rayrdma.laboratory.results.folder import RunFolder, full_path
 from rayrdma.laboratory.results.quantities import round_trips, seconds
 from rayrdma.laboratory.results.result import BLOCKED, DECIDED, VIOLATED
-from rayrdma.laboratory.results.terminal import COLOURS
+from rayrdma.laboratory.results.terminal import headline
 from rayrdma.laboratory.simulator.batch.ballots import decide
 from rayrdma.laboratory.simulator.batch.footprint import peak_bytes
 from rayrdma.laboratory.simulator.batch.population import Population
@@ -19,7 +19,7 @@ from rayrdma.protocols.mm_paxos import MMPaxos
 from rayrdma.terminal import show_facts
 
 from .result import OnGraph, describe, graph_summary_lines
-from .run import ScaleConfig, choose_survivors
+from .run import ScaleConfig, choose_survivors, unmet_crashes
 
 ENTRY_BYTES = 60
 """The estimated RAM per pair of a process and a memory that the process can access."""
@@ -82,6 +82,7 @@ def run_ballots(config: ScaleConfig) -> BallotsResult:
         peak_bytes=peak_bytes(),
         verdict=verdict,
         reason=reason,
+        never_struck=unmet_crashes(config, alive),
     )
     if folder is not None:
         folder.write("scale.json", result.json())
@@ -91,7 +92,7 @@ def run_ballots(config: ScaleConfig) -> BallotsResult:
 
 def show_ballots(console: Console, result: BallotsResult) -> None:
     """Print a summary of an m&m Paxos run."""
-    show_facts(console, result.protocol, (result.verdict, f"bold {COLOURS[result.verdict]}"), _lines(result))
+    show_facts(console, result.protocol, headline(result.verdict, result.never_struck), _lines(result))
 
 
 def _lines(result: BallotsResult) -> Iterator[tuple[str, str]]:

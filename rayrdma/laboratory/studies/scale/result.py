@@ -13,8 +13,8 @@ from rayrdma.clusters.topology import Topology
 from rayrdma.installed import versions
 from rayrdma.laboratory.results.folder import RunFolder, full_path
 from rayrdma.laboratory.results.quantities import seconds
-from rayrdma.laboratory.results.result import DECIDED, EXIT_CODES
-from rayrdma.laboratory.results.terminal import COLOURS
+from rayrdma.laboratory.results.result import DECIDED, exit_code_of
+from rayrdma.laboratory.results.terminal import headline
 from rayrdma.protocols.hybrid_ben_or import HybridBenOr
 from rayrdma.terminal import show_facts
 
@@ -53,6 +53,7 @@ class OnGraph(msgspec.Struct, frozen=True, kw_only=True):
             object store that each has mapped.
         verdict: ``decided``, ``violated``, ``blocked`` or ``unknown``.
         reason: a one-line explanation of the verdict.
+        never_struck: the requested set of crashes, if it contains nobody.
         folder: the run folder, or None if nothing was written.
     """
 
@@ -73,11 +74,12 @@ class OnGraph(msgspec.Struct, frozen=True, kw_only=True):
     reason: str
     versions: dict[str, str]
     folder: str | None = None
+    never_struck: list[str] = []
 
     @property
     def exit_code(self) -> int:
-        """The exit code for the verdict: 0 for decided, 1 for violated, 2 for blocked or unknown."""
-        return EXIT_CODES[self.verdict]
+        """The command's exit code: 1 if violated, 2 if blocked, unknown or no crash struck, and otherwise 0."""
+        return exit_code_of(self.verdict, self.never_struck)
 
     def json(self) -> bytes:
         """Encode the result as one JSON object."""
@@ -151,7 +153,7 @@ def graph_summary_lines(of: OnGraph) -> Iterator[tuple[str, str]]:
 
 def show_scale(console: Console, result: ScaleResult) -> None:
     """Print a summary of a Hybrid Ben-Or run."""
-    show_facts(console, HybridBenOr.name, (result.verdict, f"bold {COLOURS[result.verdict]}"), _lines(result))
+    show_facts(console, HybridBenOr.name, headline(result.verdict, result.never_struck), _lines(result))
 
 
 def _lines(result: ScaleResult) -> Iterator[tuple[str, str]]:

@@ -18,6 +18,7 @@ import numpy.typing as npt
 
 from rayrdma.clusters.capacity import require_bytes
 from rayrdma.clusters.topology import Topology
+from rayrdma.laboratory.faults.plan import CrashSet
 from rayrdma.laboratory.inputs.crash_sets import SEED_LIMIT, crash_count, random_order, worst_survivors
 from rayrdma.laboratory.inputs.scenario import ENGINES, check_choice
 from rayrdma.laboratory.results.folder import RunFolder
@@ -103,6 +104,7 @@ def run_scale(config: ScaleConfig, progress: Progress = lambda stage: None) -> S
     """
     topology = config.topology
     alive, crashed_by = choose_survivors(config)
+    never_struck = unmet_crashes(config, alive)
     population = Population(alive, make_inputs(config), *topology.closed())
     began = time.perf_counter()
     with _shards(config, population) as shards:
@@ -138,6 +140,7 @@ def run_scale(config: ScaleConfig, progress: Progress = lambda stage: None) -> S
         machines=machines,
         verdict=verdict,
         reason=reason,
+        never_struck=never_struck,
     )
     if folder is not None:
         folder.write("scale.json", result.json())
@@ -206,6 +209,12 @@ def choose_survivors(config: ScaleConfig) -> tuple[Alive, str]:
     alive = np.zeros(n, bool)
     alive[survivors] = True
     return alive, chosen
+
+
+def unmet_crashes(config: ScaleConfig, alive: Alive) -> list[str]:
+    """Return the requested set of crashes if it contains nobody, in the form of ``never_struck``."""
+    requested = [] if config.crash == "none" else [CrashSet(config.crash, config.fraction)]
+    return [str(each) for each in requested if each.is_unmet_by(len(alive) - int(alive.sum()))]
 
 
 def make_inputs(config: ScaleConfig) -> Votes:

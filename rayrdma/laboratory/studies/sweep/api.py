@@ -16,7 +16,8 @@ import msgspec
 
 from rayrdma.clusters.isolation import call_isolated
 from rayrdma.laboratory.inputs.scenario import check_choice
-from rayrdma.laboratory.results.result import UNKNOWN, VIOLATED
+from rayrdma.laboratory.results.quantities import format_count
+from rayrdma.laboratory.results.result import DONE, UNKNOWN, VIOLATED, exit_code_of
 from rayrdma.model.errors import EnvironmentProblem, ProtocolError, UsageError, require_integer
 from rayrdma.model.protocol import Protocol
 
@@ -56,6 +57,7 @@ class SweepResult(msgspec.Struct, frozen=True):
         verdicts: the number of rows with each verdict.
         problems: for each verdict other than ``decided``, ``done`` and ``blocked``, a description of its first row.
         replay: the replay file of the first simulated violation, or None.
+        never_struck: the fractions that crash nobody, each with its number of processes.
     """
 
     table: str
@@ -66,16 +68,18 @@ class SweepResult(msgspec.Struct, frozen=True):
     verdicts: dict[str, int]
     problems: dict[str, str]
     replay: str | None = None
+    never_struck: list[str] = []
 
     @property
     def exit_code(self) -> int:
         """The command's exit code: 1 for a violation, else 69 for a lost run, 65 for an error, 2 for a run cut short.
 
-        It is 64 if no point could exist, and otherwise 0, also if runs have blocked.
+        It is also 2 if a fraction crashes nobody, 64 if no point could exist, and otherwise 0, even if runs blocked.
         """
         if self.verdicts.keys() == {INVALID}:
             return UsageError.exit_code
-        return next((code for verdict, code in _EXIT_CODES.items() if verdict in self.verdicts), 0)
+        otherwise = exit_code_of(DONE, self.never_struck)
+        return next((code for verdict, code in _EXIT_CODES.items() if verdict in self.verdicts), otherwise)
 
 
 class Sweep:
@@ -230,8 +234,10 @@ class Sweep:
         }
         replay = next((str(folder / row.replay) for row in rows if row.replay), None)
         paths = [*map(str, figures)]
+        empty = sorted({(row.processes, row.fraction) for row in rows if row.lacks_its_crashes})
+        never_struck = [f"{fraction:g} of {format_count(n, 'process', 'processes')}" for n, fraction in empty]
         return SweepResult(
-            str(folder / RESULTS), str(page), paths, len(rows), new_runs, dict(verdicts), problems, replay
+            str(folder / RESULTS), str(page), paths, len(rows), new_runs, dict(verdicts), problems, replay, never_struck
         )
 
 

@@ -142,7 +142,7 @@ def result_row(job: Job, result: Result) -> Row:
     return job.row(
         verdict,
         reason,
-        crashed=len(result.faults),
+        crashed=crash_count(job.point.fraction, job.point.processes),
         tolerated=tolerated,
         delays=result.first_decision_delays,
         seconds=result.first_decision_seconds,

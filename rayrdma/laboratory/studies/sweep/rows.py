@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from rayrdma.laboratory.faults.plan import CrashSet
 from rayrdma.laboratory.results.result import DECIDED, DONE, UNKNOWN, VIOLATED
 
 INVALID = "invalid"
@@ -96,3 +97,8 @@ class Row(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     def point(self) -> Point:
         """The coordinates of the run."""
         return Point(self.protocol, self.topology, self.processes, self.fraction, self.seed)
+
+    @property
+    def lacks_its_crashes(self) -> bool:
+        """Whether the run's fraction asks for crashes, and is too small for even one."""
+        return self.crashed is not None and CrashSet(self.crash, self.fraction).is_unmet_by(self.crashed)

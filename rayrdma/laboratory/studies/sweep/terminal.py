@@ -8,6 +8,7 @@ from pathlib import Path
 
 from rich.console import Console
 
+from rayrdma.laboratory.faults.listing import list_briefly
 from rayrdma.laboratory.results.quantities import format_count
 from rayrdma.terminal import show_facts
 
@@ -30,6 +31,8 @@ def _facts(result: SweepResult) -> Iterator[tuple[str, str]]:
         example = "for example, " if result.verdicts[verdict] > 1 else ""
         remedy = "; the same command runs the lost points again" if verdict == LOST else ""
         yield verdict, f"{example}{reason}{remedy}"
+    if result.never_struck:
+        yield "no crash", f"{list_briefly(result.never_struck)} is nobody; use a larger fraction or size"
     yield "table", shlex.quote(result.table)
     yield "page", shlex.quote(result.page)
     if names := dict.fromkeys(Path(figure).stem for figure in result.figures):

@@ -113,6 +113,13 @@ def test_the_verdict_of_a_live_row_follows_from_the_cause_and_the_losses(cause, 
     assert (point in SavedRows(tmp_path, grid).rows) == (verdict != "lost")
 
 
+def test_a_fraction_that_crashes_nobody_is_no_success(tmp_path):
+    sweep = Sweep(["paxos"], processes=[3, 10], fractions=[0, 0.1])
+    for result in sweep.run(tmp_path), sweep.run(tmp_path):
+        assert (result.verdicts, result.never_struck, result.exit_code) == ({"decided": 4}, ["0.1 of 3 processes"], 2)
+    assert [*read(result).crashed] == [0, 0, 0, 1]
+
+
 def test_clients_add_no_fault_tolerance(tmp_path):
     assert [*read(Sweep([protocols.Service], processes=[3]).run(tmp_path)).tolerated] == [1]
 
