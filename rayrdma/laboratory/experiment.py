@@ -282,15 +282,24 @@ class Experiment:
         return record_run(self, progress, activity).result()
 
 
-def record_run(experiment: Experiment, progress: Progress | None = None, activity: Activity | None = None) -> Recording:
-    """Run an experiment whose number of nodes is settled, and return its recording."""
+def record_run(
+    experiment: Experiment,
+    progress: Progress | None = None,
+    activity: Activity | None = None,
+    on_start: Callable[[], object] = lambda: None,
+) -> Recording:
+    """Run an experiment whose number of nodes is settled, and return its recording.
+
+    Args:
+        on_start: called when the engine has accepted the scenario, before any process takes a step.
+    """
     scenario, config = experiment.scenario(), experiment.config
     _dry_run_byzantine_log(scenario, config.engine)
     with Recording(scenario, config.engine, config.storage) as recording, _explain_byzantine_failure(scenario):
         if config.engine == "ray":
-            _run_live(scenario, recording, progress, activity)
+            _run_live(scenario, recording, progress, activity, on_start)
         else:
-            _run_simulated(scenario, recording, progress)
+            _run_simulated(scenario, recording, progress, on_start)
     return recording
 
 
@@ -338,7 +347,7 @@ def _dry_run_byzantine_log(scenario: Scenario, engine: str) -> None:
         return
     if engine != "ray":
         with Recording(scenario, engine, None) as recording, _explain_byzantine_failure(scenario):
-            _run_simulated(scenario, recording, None)
+            _run_simulated(scenario, recording, None, lambda: None)
     else:
         from rayrdma.laboratory.simulator.explore.case import Case  # imported late: few runs need the explorer
 
@@ -424,8 +433,10 @@ def _recorded_scenario(recorded: Replay) -> Scenario:
     return scenario
 
 
-def _run_simulated(scenario: Scenario, recording: Recording, progress: Progress | None) -> None:
-    for simulated in simulate(scenario):
+def _run_simulated(
+    scenario: Scenario, recording: Recording, progress: Progress | None, on_start: Callable[[], object]
+) -> None:
+    for simulated in simulate(scenario, on_start=on_start):
         if recording.rounds == 0 and _has_user_code(scenario):
             _check_deterministic(scenario, simulated)
         decided = recording.add_simulated(simulated)
@@ -448,10 +459,17 @@ def _check_deterministic(scenario: Scenario, simulated: SimulatedRound) -> None:
     check_deterministic(scenario.protocol, scenario.seed, one, other)
 
 
-def _run_live(scenario: Scenario, recording: Recording, progress: Progress | None, activity: Activity | None) -> None:
+def _run_live(
+    scenario: Scenario,
+    recording: Recording,
+    progress: Progress | None,
+    activity: Activity | None,
+    on_start: Callable[[], object],
+) -> None:
     from rayrdma.actors.laboratory.coordinator import Coordinator  # imported late: imports Ray
 
     with Coordinator.start(scenario, activity) as coordinator:
+        on_start()
         for observation in coordinator.rounds():
             # A round does not wait for those who are cut off, and without own checks not for those who go on.
             is_over = observation.ended or bool(observation.absent) or not must_come_to_rest(scenario.protocol)

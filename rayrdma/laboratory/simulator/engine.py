@@ -6,7 +6,7 @@ a leader to each process. It may be wrong until it *stabilises*.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from typing import Any, TypeVar
 
@@ -116,13 +116,17 @@ def create_kernel(
 
 
 def simulate(
-    scenario: Scenario, recorded: list[Choices] | None = None, by: Schedule | None = None
+    scenario: Scenario,
+    recorded: list[Choices] | None = None,
+    by: Schedule | None = None,
+    on_start: Callable[[], object] = lambda: None,
 ) -> Iterator[SimulatedRound]:
     """Run the rounds of a scenario in order, and yield each result. Crashes carry over to later rounds.
 
     Args:
         recorded: the choices to replay, one entry per round.
         by: the schedule to use instead of the one that the scenario names. Ignored if ``recorded`` is given.
+        on_start: called in each round once its processes exist, before their first step.
     """
     world, network = World(), Network(scenario.faults)
     missing = list(scenario.faults)
@@ -141,6 +145,7 @@ def simulate(
         stepped = recorded is not None and recorded[round].order is not None
         kernel = create_kernel(Stepper if stepped else Kernel, scenario, recorder, round, world)
         kernel.holds_restarts = has_restarts(scenario) if recorded is None else recorded[round].holds_restarts
+        on_start()
         with Watchdog(), closing(kernel):
             if recorded is not None and isinstance(kernel, Stepper):
                 choices = recorded[round]

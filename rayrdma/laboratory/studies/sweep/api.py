@@ -214,7 +214,7 @@ class Sweep:
             try:
                 row, replay = result()
             except Exception as error:
-                row, replay = failure_row(grid.job(point), error), None
+                row, replay = failure_row(grid.job(point), error, has_started=True), None
             if point.topology != NO_GRAPH:
                 row = msgspec.structs.replace(row, tolerated=bounds[grid.bound_key(point)])
             saved.add(row, replay)

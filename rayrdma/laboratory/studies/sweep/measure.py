@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+from threading import Event
 from typing import Any, NamedTuple
 
 import msgspec
@@ -22,7 +23,7 @@ from rayrdma.laboratory.results.replay import Replay
 from rayrdma.laboratory.results.result import DECIDED, UNKNOWN, VIOLATED, Cause, Result
 from rayrdma.laboratory.studies.scale.ballots import run_ballots
 from rayrdma.laboratory.studies.scale.run import ScaleConfig, run_scale
-from rayrdma.model.errors import EnvironmentProblem, NoSuchRegister, RayrdmaError, UsageError, ValueTooLarge
+from rayrdma.model.errors import EnvironmentProblem, RayrdmaError, UsageError
 from rayrdma.model.protocol import Protocol, tolerated_failures
 from rayrdma.protocols.mm_broadcast import byzantine_tolerance
 from rayrdma.protocols.mm_paxos import MMPaxos
@@ -63,14 +64,15 @@ def prove_bound(job: Job) -> int | None:
 def measure(job: Job) -> Measured:
     """Run a point in the simulator or in the array engine."""
     gc.set_threshold(50_000, 20, 50)  # a trace has many objects, but no cycles
+    started = Event()
     try:
         if job.settings.engine == ARRAY:
             return Measured(_run_arrays(job))
-        recording = record_run(_experiment(job))
+        recording = record_run(_experiment(job), on_start=started.set)
         row = result_row(job, recording.result())
         return Measured(row, _replay_file(job, recording) if row.verdict == VIOLATED else None)
     except BaseException as error:  # no Ctrl-C reaches a worker, so even a KeyboardInterrupt is the protocol's own
-        return Measured(failure_row(job, error))
+        return Measured(failure_row(job, error, started.is_set()))
 
 
 def check_live(job: Job) -> Row | None:
@@ -79,22 +81,26 @@ def check_live(job: Job) -> Row | None:
         scenario = _experiment(job).scenario()
         tolerated_failures(scenario.protocol, scenario.n, scenario.memories)
     except Exception as error:
-        return failure_row(job, error)
+        return failure_row(job, error, has_started=False)
     return None
 
 
 def measure_live(job: Job) -> Measured:
     """Run a point on Ray, with this process as the driver."""
-    return Measured(result_row(job, _experiment(job).run()))
+    started = Event()
+    try:
+        return Measured(result_row(job, record_run(_experiment(job), on_start=started.set).result()))
+    except Exception as error:
+        return Measured(failure_row(job, error, started.is_set()))
 
 
-def failure_row(job: Job, error: BaseException) -> Row:
-    """Return the row of a point that has raised an exception."""
+def failure_row(job: Job, error: BaseException, has_started: bool) -> Row:
+    """Return the row of a point that has raised an exception. One that has started exists, so it is never invalid."""
     if isinstance(error, TimedOut):
         verdict, reason = TIMEOUT, f"still running after {job.settings.timeout:g} s; raise --timeout"
     elif isinstance(error, EnvironmentProblem | NotEnoughMemory | MemoryError | OSError):
         verdict, reason = LOST, str(error) or "out of memory"
-    elif isinstance(error, UsageError) and not isinstance(error, NoSuchRegister | ValueTooLarge):
+    elif isinstance(error, UsageError) and not has_started:
         return job.row(INVALID, str(error))
     else:
         verdict, reason = ERROR, str(error) if isinstance(error, RayrdmaError) else f"{type(error).__name__}: {error}"

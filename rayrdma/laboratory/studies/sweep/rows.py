@@ -12,7 +12,7 @@ from rayrdma.laboratory.results.result import DECIDED, DONE, UNKNOWN, VIOLATED
 INVALID = "invalid"
 """The point cannot exist, such as a graph of odd degree and odd size."""
 ERROR = "error"
-"""The protocol raised an exception, broke a rule of the model, or did not yield."""
+"""The protocol raised an exception, broke a rule or a limit of the model, or did not yield."""
 TIMEOUT = "timeout"
 """The point was still running at the time limit."""
 LOST = "lost"

@@ -3,7 +3,7 @@
 import os
 import time
 
-from rayrdma import Protocol
+from rayrdma import Protocol, UsageError
 
 
 class Plain(Protocol):
@@ -47,3 +47,19 @@ class Service(Plain):
 
     async def propose(self, value):
         self.settled = True
+
+
+class Refuses(Plain):
+    """Raises the same error before its start with two processes, and after it with three."""
+
+    name = "refuses"
+
+    def __init__(self, process):
+        super().__init__(process)
+        if process.n == 2:
+            raise UsageError("too long")
+
+    async def propose(self, value):
+        if self.process.n == 3:
+            raise UsageError("too long")
+        await super().propose(value)

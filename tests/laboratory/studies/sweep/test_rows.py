@@ -3,7 +3,9 @@
 import csv
 import json
 import shlex
+from contextlib import nullcontext
 from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 import pandas
@@ -13,7 +15,7 @@ import rayrdma
 from rayrdma import CrashSet, Experiment, RunConfig, ScalingConfig, Sweep, UsageError, make_topology
 from rayrdma.cli import main
 from rayrdma.laboratory.results.result import Cause
-from rayrdma.laboratory.studies.sweep.measure import result_row
+from rayrdma.laboratory.studies.sweep.measure import measure_live, result_row
 from rayrdma.laboratory.studies.sweep.saved import SavedRows
 from tests.laboratory.results.pages import Page
 from tests.laboratory.studies.sweep import protocols
@@ -118,6 +120,24 @@ def test_a_fraction_that_crashes_nobody_is_no_success(tmp_path):
     for result in sweep.run(tmp_path), sweep.run(tmp_path):
         assert (result.verdicts, result.never_struck, result.exit_code) == ({"decided": 4}, ["0.1 of 3 processes"], 2)
     assert [*read(result).crashed] == [0, 0, 0, 1]
+
+
+def test_a_failure_after_the_start_is_never_invalid(tmp_path):
+    result = Sweep([protocols.Refuses], processes=[1, 2, 3]).run(tmp_path)
+    assert ([*read(result).verdict], result.exit_code) == (["decided", "invalid", "error"], 65)
+
+
+@pytest.mark.parametrize(("is_in_set_up", "verdict"), [(True, "invalid"), (False, "error")])
+def test_a_live_point_is_invalid_only_if_its_set_up_refuses_it(is_in_set_up, verdict, monkeypatch):
+    def refuse(*arguments):
+        raise UsageError("a message is too long")
+
+    def start(*arguments):
+        return nullcontext(SimpleNamespace(rounds=refuse))
+
+    monkeypatch.setattr("rayrdma.actors.laboratory.coordinator.Coordinator.start", refuse if is_in_set_up else start)
+    grid = Sweep(["paxos"], processes=[3], engine="ray")._grid
+    assert measure_live(grid.job(*grid.points())).row.verdict == verdict
 
 
 def test_clients_add_no_fault_tolerance(tmp_path):
