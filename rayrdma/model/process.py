@@ -541,5 +541,5 @@ class Process(WaitContext):
         waits = dict.fromkeys(member.waiting_for() for member in missing)
         # Prefer an unmet quorum, because it is the most useful explanation.
         if lacking := [wait for wait in waits if isinstance(wait, Shortfall)]:
-            return Shortfall(" or ".join(lacking), lacking[0].brief)
+            return Shortfall(" or ".join(lacking), lacking[0].brief, any(wait.is_limit for wait in lacking))
         return " or ".join(waits) or "nothing"

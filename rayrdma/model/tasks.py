@@ -36,13 +36,16 @@ class Shortfall(str):
 
     Attributes:
         brief: the description without its details, for tables.
+        is_limit: whether the process has used up the rounds that its implementation allows, and so is not blocked.
     """
 
     brief: str
+    is_limit: bool
 
-    def __new__(cls, text: str, brief: str = "") -> Shortfall:
+    def __new__(cls, text: str, brief: str = "", is_limit: bool = False) -> Shortfall:
         shortfall = super().__new__(cls, text)
         shortfall.brief = brief or (text.brief if isinstance(text, Shortfall) else text)
+        shortfall.is_limit = is_limit or (isinstance(text, Shortfall) and text.is_limit)
         return shortfall
 
 

@@ -21,6 +21,7 @@ from typing import ClassVar
 
 from rayrdma.model.permissions import everyone
 from rayrdma.model.regions import Region
+from rayrdma.model.tasks import Shortfall
 
 from .ben_or import BenOr, Phase, Report, Vote, Votes
 
@@ -48,7 +49,8 @@ class HybridBenOr(BenOr):
         """Return the vote of every process whose memory this one can access, as agreed in that memory's object."""
         process = self.process
         if round > self.last_round:
-            await process.receive(lacking=lambda: f"needs objects for more than {self.last_round} rounds")
+            lack = Shortfall(f"needs objects for more than {self.last_round} rounds", is_limit=True)
+            await process.receive(lacking=lambda: lack)
         with process.nursery() as nursery:
             agreed = [(owner, nursery.start(self.agree(owner, phase, round, vote))) for owner in process.reach]
             await nursery.first(len(agreed))

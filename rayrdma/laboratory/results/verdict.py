@@ -72,8 +72,9 @@ def _find_cause(observation: Observation, checked: Sequence[Checked], ended: boo
     # A process that waits at a timeout may only be late, so the holdup comes before the waits.
     if observation.holdup is not None:
         return _HOLDUPS[observation.holdup]
-    if blocked(observation):
-        return Cause.WAITING
+    if waits := blocked(observation):
+        is_at_limit = any(isinstance(wait, Shortfall) and wait.is_limit for wait in waits.values())
+        return Cause.ROUND_LIMIT if is_at_limit else Cause.WAITING
     if not ended:
         return Cause.STILL_ACTIVE if observation.live else Cause.EVENT_LIMIT
     if _missed_checks(checked):
@@ -109,7 +110,7 @@ def _explain(cause: Cause, observation: Observation, checked: Sequence[Checked])
             return f"the check {missed.check.__name__} could not run: {missed.not_run}"
         case Cause.DECIDED:
             parts = [_describe_decisions(observation), *describe_excused(excused(observation))]
-        case Cause.WAITING:
+        case Cause.WAITING | Cause.ROUND_LIMIT:
             parts = [*_describe_waits(observation.undecided)]
         case Cause.STILL_ACTIVE | Cause.SLOW_ACTOR | Cause.OWN_CODE:
             parts = [_SENTENCES[cause], *_describe_waits(observation.undecided)]

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
+from rayrdma import Experiment, RunConfig, ScalingConfig, make_topology
 from rayrdma.laboratory.faults.plan import After, Crash
 from rayrdma.laboratory.simulator.schedule import Constant
 from rayrdma.model.graph import Graph, complete
@@ -14,6 +17,7 @@ from rayrdma.model.regions import Region, Value
 from rayrdma.model.trace import Issued, Noted
 from rayrdma.protocols import BenOr, HybridBenOr, HybridBenOrRegisters, MMPaxos
 from rayrdma.protocols.ben_or import DECIDED_IN
+from rayrdma.protocols.hybrid_ben_or_registers import Overtaken
 from tests.clusters.zoo import ZOO
 from tests.schedules import schedules
 
@@ -117,6 +121,46 @@ def test_who_runs_out_of_objects_says_so(monkeypatch: pytest.MonkeyPatch) -> Non
         assert outcome.violations() == [], outcome
         stuck |= set(outcome.observation.undecided.values())
     assert stuck == {"needs objects for more than 1 rounds"}
+
+
+def test_a_run_that_is_out_of_objects_has_no_verdict(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(HybridBenOr, "last_round", 1)
+    result = Experiment(HybridBenOr, scaling=ScalingConfig(topology=make_topology("ring", processes=24))).run()
+    assert (result.verdict, result.cause) == ("unknown", "round-limit")
+
+
+class SmallRegisters(HybridBenOrRegisters):
+    """Each register holds two attempts, so a process is often overtaken."""
+
+    @classmethod
+    def regions(cls, n: int) -> list[Region]:
+        return [replace(region, register_bytes=7) for region in super().regions(n)]
+
+
+class KeepsItsVote(SmallRegisters):
+    async def collect(self, owner, phase, round, attempt):
+        try:
+            return await super().collect(owner, phase, round, attempt)
+        except Overtaken as later:
+            raise Overtaken(later.attempt, self.process.id % 2) from None
+
+
+def test_attempts_that_outgrow_their_register_still_agree() -> None:
+    for seed in schedules(200):
+        outcome = run_on(SmallRegisters, complete(4), seed)
+        assert outcome.violations() == [], outcome
+        assert outcome.decided(), outcome
+
+
+@pytest.mark.slow
+def test_an_overtaken_process_must_adopt_the_later_vote() -> None:
+    assert any(run_on(KeepsItsVote, complete(4), seed).violations() for seed in range(3000))
+
+
+@pytest.mark.slow
+def test_the_default_registers_suffice_for_any_number_of_attempts() -> None:
+    result = Experiment(HybridBenOrRegisters, scaling=ScalingConfig(9), run=RunConfig(max_events=400_000)).run()
+    assert result.verdict in ("decided", "unknown")
 
 
 def test_the_table_names_the_whole_zoo() -> None:
