@@ -46,7 +46,7 @@ demo: $(STAMP) ## show an actor that survives kill -9 and a restart of Ray, then
 test: $(STAMP) ## run the quick tests of every part; needs neither root nor a network
 	$(SUITES) quick
 
-test-released: $(STAMP) ## run all tests of released programs and data, as CI does
+test-released: $(STAMP) ## run all tests of released data and examples, as CI does
 	$(SUITES) released
 
 test-features: $(STAMP) ## run a live test of each feature, as CI does

@@ -7,7 +7,7 @@ import sys
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from .legacy import LegacyFinder
+from .legacy import LegacyFinder, accepts_old_names
 
 if TYPE_CHECKING:
     from rayrdma.actors.replicated.api.config import init
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from rayrdma.actors.replicated.api.replicated_class import ReplicatedClass
     from rayrdma.actors.replicated.api.status_types import MailStatus, PoolStatus, ReplicaStatus, Status, TaskStatus
     from rayrdma.actors.replicated.api.steps import Step, step
-    from rayrdma.actors.replicated.api.transactions import together, transaction
+    from rayrdma.actors.replicated.api.transactions import transaction
     from rayrdma.actors.replicated.primitives.barriers import Barrier
     from rayrdma.actors.replicated.primitives.collections import Agreement, Counter, Dict
     from rayrdma.actors.replicated.primitives.dead_letters import DeadLetter
@@ -93,7 +93,7 @@ _MODULES = {
     "actors.replicated.api.handle": "Handle get_actor",
     "actors.replicated.api.replicated_class": "ReplicatedClass",
     "actors.replicated.api.status_types": "MailStatus PoolStatus ReplicaStatus Status TaskStatus",
-    "actors.replicated.api.transactions": "together transaction",
+    "actors.replicated.api.transactions": "transaction",
     "actors.replicated.api.local": "local",
     "actors.replicated.api.messages": "cancel send",
     "actors.replicated.api.steps": "Step step",
@@ -215,7 +215,6 @@ __all__ = [
     "MailStatus",
     "PoolStatus",
     "TaskStatus",
-    "together",
     "transaction",
     "CheckResult",
     "Exploration",
@@ -230,7 +229,7 @@ __all__ = [
     "Sweep",
     "SweepResult",
 ]
-
+_PUBLIC_NAMES = globals().pop("__all__")  # `__getattr__` provides it, because a stored module may use ``import *``
 
 sys.meta_path.insert(0, LegacyFinder())
 
@@ -239,11 +238,15 @@ def __getattr__(name: str) -> Any:
     if name in _MODULE:
         found = globals()[name] = getattr(import_module(f"{__name__}.{_MODULE[name]}"), name)
         return found
+    if name == "__all__":
+        return [*_PUBLIC_NAMES, "together"] if accepts_old_names() else _PUBLIC_NAMES
+    if name == "together" and accepts_old_names():
+        return __getattr__("transaction")
     try:
         if not name.startswith("_"):
             module = import_module(f"{__name__}.{name}")
-            # Importing experiment loads its dependencies, so that attributes such as rayrdma.model.process exist.
-            import_module(f"{__name__}.laboratory.experiment")
+            if accepts_old_names():  # stored code may reach a module as rayrdma.faults.plan, without importing it
+                import_module(f"{__name__}.laboratory.experiment")
             return module
     except ModuleNotFoundError as error:
         if error.name != f"{__name__}.{name}":
@@ -252,4 +255,4 @@ def __getattr__(name: str) -> Any:
 
 
 def __dir__() -> list[str]:
-    return sorted({*globals(), *__all__})
+    return sorted({*globals(), *_PUBLIC_NAMES})

@@ -258,6 +258,6 @@ def test_a_graph_runs_on_three_nodes_as_the_page_says(authenticated: Path, tmp_p
 def test_the_reference_names_everything() -> None:
     python, command = ((ROOT / "docs/reference" / page).read_text() for page in ("python.md", "command.md"))
     documented = re.findall(r"(?m)^\.\. auto(?!module)\w+:: rayrdma\.(\w+)(?:\(\))?$", python)
-    assert sorted([*documented, "together"]) == sorted(rayrdma.__all__)  # public.md lists that old name
+    assert sorted(documented) == sorted(rayrdma.__all__)
     shown = re.findall(r"(?m)^\$ rayrdma ([\w-]+) --help$", command)
     assert sorted(shown) == sorted(offered.__name__.replace("_", "-") for offered in OFFERED)

@@ -25,8 +25,8 @@ FRAMEWORK = (
     *("caller/refs", "caller/remote", "caller", "replica", "hosting", "services", "directory", "api", "primitives"),
 )
 LAYERS: tuple[tuple[str, ...], ...] = (
-    ("model", "version", "legacy", "linux_constants", "process_state", "steady_clock"),
-    ("events", "installed", "terminal", "text_files"),
+    ("model", "version", "linux_constants", "process_state", "steady_clock"),
+    ("events", "installed", "legacy", "terminal", "text_files"),
     *((f"replication/{package}",) for package in REPLICATION),
     ("protocols",),
     ("transports", "storage", "clusters"),

@@ -4,6 +4,7 @@ import ast
 import dataclasses
 import inspect
 import io
+import os
 import pickle
 import pkgutil
 import subprocess
@@ -11,9 +12,9 @@ import sys
 from importlib import import_module
 from pathlib import Path
 
-import cloudpickle
 import pytest
 
+import rayrdma
 from rayrdma import legacy
 from rayrdma.actors.replicated.caller.refs.pooled_ref import PooledRef
 from rayrdma.replication.pools.members import has_pooled_handle
@@ -70,42 +71,72 @@ def test_the_strings_in_stored_data_are_unchanged():
     assert values >= STORED_STRINGS
 
 
-@pytest.mark.parametrize("old", legacy.MOVED_MODULES)
-def test_a_moved_module_is_importable_by_its_old_name(old):
-    current = import_module(f"rayrdma.{legacy.MOVED_MODULES[old]}")
-    assert import_module(f"rayrdma.{old}").__file__ == current.__file__
+def run_python(program, **variables):
+    """Run a program in a new process, which has not loaded any old name yet."""
+    command = [sys.executable, "-W", "error", "-c", program]
+    finished = subprocess.run(command, env=os.environ | variables, capture_output=True, text=True)
+    assert finished.returncode == 0, finished.stderr
+
+
+@pytest.mark.parametrize("old", [*legacy.MOVED_MODULES, *legacy.MOVED_PACKAGES])
+def test_a_pickle_finds_a_moved_module_by_its_old_name(old):
+    current = import_module(f"rayrdma.{(legacy.MOVED_MODULES | legacy.MOVED_PACKAGES)[old]}")
+    assert load(f"rayrdma.{old}", "__file__") == current.__file__
     assert current.__spec__.name == current.__name__
 
 
 def test_a_moved_package_leads_to_its_modules_and_to_no_others():
-    assert import_module("rayrdma.actors.objects.refs.pooled_ref").PooledRef is PooledRef
-    import_module("rayrdma.actors.objects.names")
-    assert not hasattr(import_module("rayrdma.actors.replicated"), "names")
+    assert load("rayrdma.actors.objects.refs.pooled_ref", "PooledRef") is PooledRef
+    load("rayrdma.actors.objects.handle", "Handle")
+    assert not hasattr(import_module("rayrdma.actors.replicated"), "handle")
     with pytest.raises(ModuleNotFoundError, match=r"objects\.refs\.nothing"):
-        import_module("rayrdma.actors.objects.refs.nothing")
+        load("rayrdma.actors.objects.refs.nothing", "Nothing")
 
 
-@pytest.mark.parametrize("old", [old for old in legacy.MOVED_PACKAGES if not old.startswith("actors.")])
-def test_a_moved_package_and_its_modules_offer_the_same_objects_under_their_old_names(old):
-    package = import_module(f"rayrdma.{legacy.MOVED_PACKAGES[old]}")
-    found = pkgutil.walk_packages(package.__path__, f"{package.__name__}.")
-    for name in [package.__name__, *(module.name for module in found if "._" not in module.name)]:
-        try:
-            current = import_module(name)
-        except ModuleNotFoundError:  # a contender of make compare, whose library is optional
-            assert old == "benchmarks"
-            continue
-        imported = {}
-        exec(f"from rayrdma.{old}{name.removeprefix(package.__name__)} import *", imported)
-        for attribute in getattr(current, "__all__", [each for each in vars(current) if not each.startswith("_")]):
-            value = getattr(current, attribute)
-            assert inspect.ismodule(value) or imported[attribute] is value
+OLD_USES = {
+    "import rayrdma.checks": "ModuleNotFoundError",
+    "from rayrdma.faults.plan import Crash": "ModuleNotFoundError",
+    "from rayrdma import simulator": "ImportError",
+    "from rayrdma.replication import machine": "ImportError",
+    "importlib.import_module('rayrdma.experiment')": "ModuleNotFoundError",
+    "rayrdma.results.result.Result": "AttributeError",
+    "rayrdma.together": "AttributeError",
+    "from rayrdma import together": "ImportError",
+    "from rayrdma import *; together": "NameError",
+    "rayrdma.replicated(shares='a')": "TypeError",
+    "rayrdma.replicated(dict).options(shares='a')": "TypeError",
+}
+"""What only stored code may do, with the error that a new program gets."""
 
 
-def test_old_paths_work_as_attributes_without_a_warning():
-    paths = "inputs.text.read_text", "replication.harness.replicated_log.ReplicatedLog", "transports.frames.ACKED"
-    program = "".join(f"rayrdma.{path}; " for path in (*paths, "faults.plan.Crash"))
-    subprocess.run([sys.executable, "-W", "error", "-c", f"import rayrdma; {program}"], check=True)
+@pytest.mark.slow
+def test_only_stored_code_may_use_the_old_names():
+    start = "import importlib, pytest, rayrdma\n"
+    run_python(start + "".join(f"with pytest.raises({error}): {use}\n" for use, error in OLD_USES.items()))
+    run_python(start + "\n".join(OLD_USES), **{legacy.OLD_NAMES_VARIABLE: "1"})
+
+
+@rayrdma.step
+def use_old_name():
+    return rayrdma.together
+
+
+class NewProgram:
+    def in_method(self):
+        return rayrdma.together
+
+    def in_step(self):
+        return use_old_name()
+
+
+def test_a_new_actor_may_not_use_the_old_names(simulated_cluster):
+    actor = rayrdma.replicated(NewProgram).options(name="new").remote()
+    simulated_cluster.restart()
+    for method in actor.in_method, actor.in_step:
+        with pytest.raises(AttributeError, match="has no attribute 'together'"):
+            method()
+    with pytest.raises(TypeError, match="unexpected keyword argument 'shares'"):
+        rayrdma.Counter(shares="a")
 
 
 def test_every_moved_name_leads_to_its_successor():
@@ -119,15 +150,3 @@ def test_a_pool_recognizes_handles_under_the_current_and_the_released_name():
     assert has_pooled_handle(b"crayrdma.actors.objects.refs.pooled_ref\nPooledRef\n.")
     assert has_pooled_handle(pickle.dumps(PooledRef))
     assert not has_pooled_handle(pickle.dumps(legacy.LegacyFinder))
-
-
-@pytest.mark.parametrize(
-    ("module", "name"),
-    [("object_manager", "ObjectManagerActor"), ("replica_host", "ReplicaActor"), ("memory_host", "ObjectMemoryActor")],
-)
-def test_ray_pickles_an_actor_class_under_a_name_that_the_releases_have(module, name):
-    """Otherwise a released client cannot call the actor, not even to learn that its format differs."""
-    module = f"rayrdma.actors.objects.{module}"
-    cls = load(module, name).__ray_metadata__.modified_class
-    pickled = cloudpickle.dumps(cls)
-    assert (module.encode() in pickled, b"hosting" in pickled, pickle.loads(pickled)) == (True, False, cls)

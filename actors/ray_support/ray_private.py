@@ -241,8 +241,8 @@ def owns_cluster() -> bool:
     return bool(getattr(getattr(find(GLOBAL_WORKER), "node", None), "head", False))
 
 
-def actor_class_by_name(cls: type, module: str, name: str, **options: Any) -> Any:
-    """Return ``ray.remote(**options)(cls)``, which Ray pickles as a reference to ``name`` in ``module``, not by value.
+def actor_class_by_name(cls: type, name: str, **options: Any) -> Any:
+    """Return ``ray.remote(**options)(cls)``, which Ray pickles as a reference to ``name``, not by value.
 
     Another version of this package must be able to load the class, or it could not even learn that the actor has an
     incompatible format version (`FORMAT`). A by-value pickle names every method, including private ones, which that
@@ -250,12 +250,9 @@ def actor_class_by_name(cls: type, module: str, name: str, **options: Any) -> An
 
     Args:
         cls: the implementation of the actor.
-        module: the name that the module of ``cls`` had in the releases. `rayrdma.legacy` must map it.
-        name: the variable of that module to which the caller assigns the result.
+        name: the variable of its module to which the caller assigns the result.
         **options: Ray's actor options.
     """
-    sys.modules.setdefault(module, sys.modules[cls.__module__])  # cloudpickle refers only to imported modules by name
-    cls.__module__ = module
     actor_class = ray.remote(**options)(cls)
     modified = getattr(getattr(actor_class, "__ray_metadata__", None), "modified_class", None)
     if modified is not None:

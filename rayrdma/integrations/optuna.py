@@ -57,7 +57,7 @@ class JournalBackend(Primitive, BaseJournalBackend):
         **options: Unpack[Options],
     ) -> None:
         # A stored pool belongs to one cluster at a time, so pooled journals could not run on different clusters.
-        options.setdefault("pool", options.get("shares"))
+        options.setdefault("pool", None)
         super().__init__(name, namespace, storage_path, **options)
 
     def __getstate__(self) -> dict[str, Any]:

@@ -6,7 +6,7 @@ import time
 import rayrdma
 
 
-@rayrdma.replicated(shares="bank")
+@rayrdma.replicated(pool="bank")
 class Account:
     def __init__(self, money=0):
         self.money, self.things = money, []

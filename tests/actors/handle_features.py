@@ -72,9 +72,9 @@ class Scene:
 
     def __init__(self, placement: str, same_ray: bool = True) -> None:
         self.placement, self.same_ray = placement, same_ray
-        self._options: Any = {"replicas": 1} if placement == "alone" else {"shares": placement}
+        self._options: Any = {"replicas": 1} if placement == "alone" else {"pool": placement}
         self.made = self._make("tally", self._options)
-        self.neighbour = self._make("neighbour", {"shares": placement}) if placement != "alone" else None
+        self.neighbour = self._make("neighbour", {"pool": placement}) if placement != "alone" else None
         self.actors = [self.made, self.queue()._actor, self.lock()._actor]
         self._running = {feature.__name__: feature(self) for feature in FEATURES}
         for steps in self._running.values():
@@ -234,10 +234,10 @@ def together(scene: Scene) -> Steps:
     pairs[1][0].count("together")  # only one of this pair has noticed
     for done, (one, other) in enumerate(pairs):
         if scene.placement == "pooled":
-            assert rayrdma.together((one.add, "together"), (other.add, "together")) == [2 * done + 1, 2 * done + 2]
+            assert rayrdma.transaction((one.add, "together"), (other.add, "together")) == [2 * done + 1, 2 * done + 2]
         else:
             with pytest.raises(UsageError, match="is not in the pool"):
-                rayrdma.together((one.add, "together"), (other.add, "together"))
+                rayrdma.transaction((one.add, "together"), (other.add, "together"))
 
 
 def blocked(scene: Scene, call: Callable[[], Any]) -> Callable[[], Any]:

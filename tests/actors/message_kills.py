@@ -46,13 +46,13 @@ class MessageKills:
 
     leaders = KILLS
     transports = ("shm",)
-    shares = None, None
+    pools = None, None
 
     def __init__(self):
         self.killed = self.messages = 0
 
     def run(self, transport, number, rng, kills=KILLS):
-        sender, receiver = both = [rayrdma.replicated(shares=shares)(Chain).remote() for shares in self.shares]
+        sender, receiver = both = [rayrdma.replicated(pool=pool)(Chain).remote() for pool in self.pools]
         sender.begin(receiver)
         for kill in range(kills):
             replicas = wait_for(lambda one=both[kill % 2]: settled(one), "all replicas, and one of them to lead")
@@ -78,4 +78,4 @@ class MessageKills:
 class PooledMessageKills(MessageKills):
     """The same with objects in two pools."""
 
-    shares = "senders", "receivers"
+    pools = "senders", "receivers"

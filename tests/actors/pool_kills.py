@@ -36,7 +36,7 @@ class PoolKills:
         self.longest = []
 
     def run(self, transport, number, rng, kills=KILLS, objects=OBJECTS):
-        counters = [rayrdma.Counter(shares="bank") for _ in range(objects // 5)]
+        counters = [rayrdma.Counter(pool="bank") for _ in range(objects // 5)]
         remote, in_loop = ([Account.remote() for _ in range(objects // 5)] for _ in range(2))
         accounts = [Account.remote(MONEY) for _ in range(2 * objects // 5)]
         self._over, self._rounds, self._waited = threading.Event(), [0] * 4, 0.0
@@ -62,7 +62,9 @@ class PoolKills:
             caller.result()
         pool = find_running_actor(accounts[0].status().pool)
         wait_for(lambda: pool.status().leader and pool.status().messages == rayrdma.MailStatus(), "the last messages")
-        assert sum(rayrdma.together(*(one.get for one in accounts))) == MONEY * len(accounts), "money is lost, or twice"
+        assert sum(rayrdma.transaction(*(one.get for one in accounts))) == MONEY * len(accounts), (
+            "money is lost, or twice"
+        )
         assert not pool.status().objects.moved, "an object was taken for the cause of a death"
         self.killed += kills
         pool.stop()
@@ -104,7 +106,7 @@ class PoolKills:
             (a, b), amount, way = rng.sample(accounts, 2), rng.randint(1, MONEY), rng.randrange(3)
             with suppress(ValueError):  # it has too little
                 if way == 0:
-                    rayrdma.together((b.put, amount), (a.take, amount))
+                    rayrdma.transaction((b.put, amount), (a.take, amount))
                 elif way == 1:
                     a.pay(b, amount)
                 else:

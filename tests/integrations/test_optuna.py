@@ -129,9 +129,7 @@ def test_a_backend_that_has_read_lost_records_is_refused(simulated_cluster):
 
 
 @pytest.mark.sampled
-@pytest.mark.parametrize(
-    ("options", "pooled"), [({}, False), ({"replicas": 2}, False), ({"pool": "p"}, True), ({"shares": "p"}, True)]
-)
+@pytest.mark.parametrize(("options", "pooled"), [({}, False), ({"replicas": 2}, False), ({"pool": "p"}, True)])
 def test_a_journal_is_stand_alone_unless_a_pool_is_named(simulated_cluster, options, pooled):
     assert bool(JournalBackend("journal", **options)._actor.status().pool) == pooled
 

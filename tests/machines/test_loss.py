@@ -179,9 +179,9 @@ a.send(b, 1, after=0.5)
 b.send(slow, 2, after=0.5)
 before = wait_for(lambda: (status := pool.status()).whole and status, "the pool to be whole").may_lose
 act("kill 1")
-wait_for(lambda: (rayrdma.together(a.get, b.get), slow.get()) == ([money - 1, 4], 8), "both messages")
+wait_for(lambda: (rayrdma.transaction(a.get, b.get), slow.get()) == ([money - 1, 4], 8), "both messages")
 after = pool.status()
-tell([rayrdma.Counter("new", shares="bank").add(), before, after.may_lose, after.whole])
+tell([rayrdma.Counter("new", pool="bank").add(), before, after.may_lose, after.whole])
 """
 
 

@@ -13,7 +13,6 @@ from pathlib import Path
 from unittest.mock import patch
 
 import rayrdma
-from rayrdma.actors.objects.replica.checkpoints import Checkpoints
 from rayrdma.cli import main
 from rayrdma.testing import SimulatedCluster
 from rayrdma.testing.world.volatile_disk import Directory
@@ -94,6 +93,8 @@ def write_archive(path, files):
 
 def store_all(scenarios, first_seed=FIRST_SEED, on_three_nodes=()):
     """Run the scenarios that the command line ``FOLDER [SCENARIO...]`` selects, and write their archives."""
+    from rayrdma.actors.objects.replica.checkpoints import Checkpoints  # only the releases have this path
+
     folder = Path(sys.argv[1]).absolute()
     Checkpoints._is_due = is_snapshot_due
     for name, module in list(sys.modules.items()):

@@ -4,7 +4,7 @@ import pytest
 
 import rayrdma
 from rayrdma.cli import main
-from rayrdma.replication.frames import code_index
+from rayrdma.replication.coroutines.frames import code_index
 
 from .test_bakery import needs_bytecode
 

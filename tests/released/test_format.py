@@ -18,13 +18,14 @@ from ray.actor import ActorClass
 
 from rayrdma import now
 from rayrdma.actors import replicated
-from rayrdma.actors.objects.ready_made import ReadyMade
-from rayrdma.replication.entries import Batch, Command, MemorySet, Open
-from rayrdma.replication.machine import Call, Moment, ObjectMachine
-from rayrdma.replication.packing import Raised, pack
+from rayrdma.actors.replicated.primitives.base import Primitive
+from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open
+from rayrdma.replication.consensus.interface import Call, Moment
+from rayrdma.replication.consensus.sessions import Opened, Sessions
+from rayrdma.replication.serde.calls import Raised, pack
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.values import load
-from rayrdma.replication.sessions import Opened, Sessions
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.transports.shm import words
 from rayrdma.version import CONTENT, FORMAT
 
@@ -68,7 +69,7 @@ def functions(kind: type) -> list[tuple[str, FunctionType]]:
     return [(name, member) for name, member in members if isinstance(member, FunctionType)]
 
 
-def states(kind: type[ReadyMade]) -> set[type]:
+def states(kind: type[Primitive]) -> set[type]:
     """The classes of ready-made objects that replicas have."""
     subclasses = [each for each in kind.__subclasses__() if each.__module__.startswith(replicated.__name__)]
     return {state for each in subclasses for state in (*states(each), each._replicated)}
@@ -87,11 +88,11 @@ def effects(kind: type) -> Iterator[int]:
     for place in range(500):
         name, method = random.choice(methods)
         calls.append((name, pack(arguments(method, random)), Moment(place * 10**9, place)))
-    machine = ObjectMachine(value)
+    machine = ActorMachine(value)
     for call in calls:
         result = load(machine.call(*call))
         yield digest((result.text.partition(":")[0] if isinstance(result, Raised) else result, machine.value))
-    machine = ObjectMachine(kind(*initial))
+    machine = ActorMachine(kind(*initial))
     sessions, opened = Sessions(machine, 2, MemorySet(0, (0,)), cache_bytes=100, eviction_slots=3), [0]
     for slot, (name, packed, _) in enumerate(calls, 1):
         command = Command(random.choice(opened[-3:]), random.randrange(1, 4), 1, name, packed)
@@ -104,7 +105,7 @@ def test_what_versions_with_one_format_share_is_as_it_was(monkeypatch: pytest.Mo
     monkeypatch.setitem(now.__globals__, "time", lambda: 0.0)
     sent = sorted(set(messages()))  # which imports all that there is
     layout = {name: value for name, value in vars(words).items() if name.isupper()}
-    done = sorted((kind.__name__, *effects(kind)) for kind in states(ReadyMade))
+    done = sorted((kind.__name__, *effects(kind)) for kind in states(Primitive))
     content = blake2b(repr((sent, layout, done)).encode(), digest_size=8).hexdigest()
     assert content == CONTENT, (
         "what processes of an object send each other, keep in shared memory, or do with a command has changed: set "

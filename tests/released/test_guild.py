@@ -63,6 +63,7 @@ def check_guild(**options: Any) -> None:
 def test_modules_scripts_and_steps_keep_their_names(unpack: Unpack, form: str) -> None:
     unpack("8daa4824/guild", form)
     check_guild()
+    assert not hasattr(rayrdma, "together")  # the caller is a new program
 
 
 @pytest.mark.slow

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 import rayrdma
-from rayrdma.actors.objects.backups import restore, stored_objects
+from rayrdma.actors.replicated.persistence.backups import list_stored_actors, restore
 from tests.actors.leftovers import wait_for
 
 FILES = Path(__file__).parent / "files" / "5ff93e9"
@@ -28,7 +28,7 @@ def restore_backups(storage):
 @pytest.mark.parametrize("fill", [copy_storage, restore_backups])
 def test_ls_finds_every_actor_intact(tmp_path, fill):
     fill(tmp_path / "storage")
-    found = {each.name: each.trouble for each in stored_objects(str(tmp_path / "storage"))}
+    found = {each.name: each.trouble for each in list_stored_actors(str(tmp_path / "storage"))}
     assert found == dict.fromkeys((*NAMES, "rayrdma.pool.default"), "")
 
 

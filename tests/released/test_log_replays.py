@@ -16,8 +16,8 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.faults.plan import parse_crashes
-from rayrdma.results.replay import load_replay
+from rayrdma.laboratory.faults.plan import parse_crashes
+from rayrdma.laboratory.results.replay import load_replay
 from rayrdma.version import VERSION
 from tests.cli.command import Command
 

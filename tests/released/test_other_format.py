@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 from ray import cloudpickle
 
-from rayrdma.actors.objects.memory_host import ObjectMemoryActor
-from rayrdma.actors.objects.object_manager import ObjectManagerActor
-from rayrdma.actors.objects.replica_host import ReplicaActor
+from rayrdma.actors.replicated.hosting.manager_actor import ObjectManagerActor
+from rayrdma.actors.replicated.hosting.memory_actor import ObjectMemoryActor
+from rayrdma.actors.replicated.hosting.replica_actor import ReplicaActor
 
 
 @pytest.mark.versions

@@ -8,15 +8,15 @@ from pathlib import Path
 import pytest
 
 from rayrdma import Dict, Queue, get_actor, replay, replicated
-from rayrdma.actors.objects.backups import restore
-from rayrdma.replication.machine import ObjectMachine
-from rayrdma.transports.storage import SnapshotFolder
+from rayrdma.actors.replicated.persistence.backups import restore
+from rayrdma.laboratory.snapshot_folder import SnapshotFolder
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from tests.actors.leftovers import wait_for
 from tests.actors.relay import Relay
 
-from .store import SOLD
-
 HERE = Path(__file__).parent
+SOLD = 40
+"""The number of sales that `store.py` made."""
 REPLAYS = (HERE / "files" / "replays.jsonl").read_text().splitlines()
 
 
@@ -32,7 +32,7 @@ def test_a_snapshot_is_restored(tmp_path: Path) -> None:
     shutil.copytree(HERE / "files" / "snapshots", tmp_path, dirs_exist_ok=True)
     kept = SnapshotFolder(str(tmp_path), "stock").newest()
     assert kept is not None
-    machine = ObjectMachine({})
+    machine = ActorMachine({})
     machine.restore(kept[1])
     assert (kept[0], machine.value) == (42, {"apple": 3, "pear": [1, 2.5, None]})
 

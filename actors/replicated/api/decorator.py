@@ -36,7 +36,6 @@ from rayrdma.actors.replicated.api.handle import Method as Method
 from rayrdma.actors.replicated.api.options import (
     check_pool,
     check_ray_keywords,
-    pool_argument,
     validated_call_deadline,
     validated_ttl,
     validated_verify,
@@ -46,6 +45,7 @@ from rayrdma.actors.replicated.node.transport import Transport, validated_transp
 from rayrdma.actors.replicated.persistence.storage_config import check_seconds_options
 from rayrdma.actors.replicated.spec.limits import NO_LIMIT, shape_for
 from rayrdma.actors.replicated.spec.settings import Settings
+from rayrdma.legacy import pool_of_stored_code
 from rayrdma.model.errors import UsageError, require_integer
 from rayrdma.replication.state_machine.methods import BY_STATE_MARKER, READ_ONLY_MARKER, function_of
 
@@ -67,10 +67,9 @@ def replicated(
     atomic: bool = False,
     flush_seconds: float | None = None,
     keep: float | None = None,
-    shares: str | None = None,
+    pool: str | None = None,
     ttl: float | None = None,
     *,
-    pool: str | None = None,
     verify: bool = False,
     call_deadline: float | None = None,
     transport: Transport = "auto",
@@ -88,10 +87,9 @@ def replicated(
     atomic: bool = False,
     flush_seconds: float | None = None,
     keep: float | None = None,
-    shares: str | None = None,
+    pool: str | None = None,
     ttl: float | None = None,
     *,
-    pool: str | None = None,
     verify: bool = False,
     call_deadline: float | None = None,
     transport: Transport = "auto",
@@ -130,7 +128,6 @@ def replicated(
         keep: how many seconds of history to retain in storage, so that ``rayrdma backup --at`` can recover any state
             within that period. None uses the value from `rayrdma.init`, or else the one that an earlier cluster has
             stored. Without either, no extra history is retained.
-        shares: the former name of ``pool``.
         ttl: the seconds without a call after which the actor is stopped and its state deleted. None means never.
         pool: the name of a pool. All actors in a pool run in the same processes, so each one costs almost nothing. None
             gives each actor its own processes.
@@ -154,6 +151,7 @@ def replicated(
             processes, such as ``replicas`` or ``num_cpus``; the class also has ``@ray.remote``; or it has async
             methods, and ``pool`` or ``atomic`` is set.
     """
+    pool = pool_of_stored_code(pool, ray_options)
     check_ray_keywords(replicated, ray_options, "name", "namespace", "get_if_exists")
     cls, replicas = (replicas, 3) if isinstance(replicas, type | ActorClass) else (None, replicas)
     check_not_function(replicas)
@@ -181,7 +179,6 @@ def replicated(
         validated_call_deadline(call_deadline),
         transport=validated_transport(transport),
     )
-    pool = pool_argument(pool, shares)
     check_pool(pool, settings)
     ray_options["ends_with_job"] = ends_with_job
 

@@ -52,19 +52,6 @@ def validated_verify(verify: bool) -> bool:
     return verify
 
 
-def pool_argument(pool: str | None, shares: str | None) -> str | None:
-    """Return the pool name that was passed as ``pool=`` or as its former name ``shares=``, or None if neither was."""
-    if pool is not None and shares is not None:
-        check_same_pool(pool, shares)
-    return shares if pool is None else pool
-
-
-def check_same_pool(pool: str | None, shares: str | None) -> None:
-    """Raise UsageError if ``pool=`` and its former name ``shares=``, which were both passed, have different values."""
-    if pool != shares:
-        raise UsageError(f"pool={pool!r:.80} conflicts with shares={shares!r:.80}, its former name. Remove shares=.")
-
-
 def check_pool(pool: str | None, settings: Settings) -> None:
     """Raise UsageError if the pool name is invalid, or if the settings require a stand-alone actor."""
     check_pool_name(pool)

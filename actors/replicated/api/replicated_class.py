@@ -25,7 +25,6 @@ from rayrdma.actors.replicated.api.handle import DeferredHandle, Handle, is_impo
 from rayrdma.actors.replicated.api.options import (
     check_pool,
     check_ray_keywords,
-    pool_argument,
     pool_conflict_error,
     validated_call_deadline,
     validated_ttl,
@@ -76,6 +75,7 @@ from rayrdma.actors.replicated.spec.names import check_actor_name, full_name
 from rayrdma.actors.replicated.spec.ray_options import NodeAffinity, apply_ray_options, node_affinity
 from rayrdma.actors.replicated.spec.settings import Settings
 from rayrdma.clusters.needs import NODE_ID_LABEL
+from rayrdma.legacy import pool_of_stored_code
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.process_state import per_process
@@ -126,15 +126,13 @@ class ReplicatedClass(ClassStandIn[T_co]):
         kind: type,
         settings: Settings,
         storage_path: str | Path | None,
-        shares: str | None = None,
-        *,
         pool: str | None = None,
     ) -> None:
         if isinstance(kind, ActorClass):
             raise ray_remote_error(type(kind).__name__.removeprefix("ActorClass(").removesuffix(")"))
         check_not_function(kind)
         self._kind, self._settings = kind, settings
-        self._shares = pool_argument(pool, shares)  # the pool name; stored pickles fix the attribute's name
+        self._shares = pool  # stored pickles fix the attribute's name
         self._storage_path = hide_credentials(storage_path)
         self.ready_made = False
         self._name, self._get_if_exists = "", False
@@ -160,7 +158,6 @@ class ReplicatedClass(ClassStandIn[T_co]):
         keep: float | None = None,
         pool: str | None = None,
         ttl: float | None = None,
-        shares: str | None = None,
         verify: bool | None = None,
         call_deadline: float | None = None,
         resources: Mapping[str, float] | None = None,
@@ -185,7 +182,6 @@ class ReplicatedClass(ClassStandIn[T_co]):
             pool: the name of the pool to create the actor in. None keeps the value given to `replicated`.
             ttl: the seconds without a call after which the actor is stopped. None keeps the value given to
                 `replicated`.
-            shares: the former name of ``pool``.
             verify: whether a call is acknowledged only after a follower has reproduced it. None keeps the value given
                 to `replicated`.
             call_deadline: the seconds for which a call may run in a pool. None keeps the value given to `replicated`.
@@ -197,6 +193,7 @@ class ReplicatedClass(ClassStandIn[T_co]):
             UsageError: an option is invalid, the name is reserved for rayrdma, or ``pool`` conflicts with an option of
                 `replicated` that needs a stand-alone actor.
         """
+        pool = pool_of_stored_code(pool, ray_options)
         check_ray_keywords(ReplicatedClass.options, ray_options)
         check_seconds_options(flush_seconds=flush_seconds, keep=keep)
         configured = copy.copy(self)
@@ -208,7 +205,7 @@ class ReplicatedClass(ClassStandIn[T_co]):
         if name is not None or configured._name:
             check_actor_name(configured._name, configured._namespace)
             check_name_not_reserved(configured._name)
-        if (pool := pool_argument(pool, shares)) is not None:
+        if pool is not None:
             configured._shares = pool
         if ray_options.get("scheduling_strategy") is not None:
             configured._affinity = node_affinity(ray_options["scheduling_strategy"])

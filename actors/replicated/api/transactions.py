@@ -68,10 +68,6 @@ def transaction(*calls: Any, timeout: float | None = None) -> list[Any]:
             handles[0]._router.recover(refs[0], error, repeatable=False)
 
 
-together = transaction
-"""The former name of `transaction`."""
-
-
 def _common_pool(refs: list[ActorRef]) -> PoolRef:
     """Return the pool of a transaction's actors. Raise UsageError if one is stand-alone or in another pool."""
     for ref in refs:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import copy
-import math
 import time
 from collections.abc import Iterable, Mapping
 from functools import partial
@@ -86,7 +85,7 @@ def upgrade_actor(
     if not members:
         raise UsageError(f"pool {ref.name!r} has no actor of class {label}. Its status().objects lists its classes.")
     # Without the pool's own lock, a later upgrade could overtake this one between two members.
-    with UpgradeLock(ref.name, _deadline_after(timeout)) as lock:
+    with UpgradeLock(ref.name, monotonic() + timeout) as lock:
         for member in members:
             lock.check()
             with contextlib.suppress(ActorStopped):
@@ -104,7 +103,7 @@ def _upgrade_under_lock(
     cls: type, methods: dict[str, bool], options: CarryOver, timeout: float, router: CallRouter
 ) -> None:
     """Upgrade one actor. Overlapping upgrades could otherwise finish in reverse, or migrate its state twice."""
-    with UpgradeLock(router.ref.name, _deadline_after(timeout)) as lock:
+    with UpgradeLock(router.ref.name, monotonic() + timeout) as lock:
         router.with_recovery(partial(_upgrade_with_retries, cls, methods, options, timeout, lock), repeatable=True)
 
 
@@ -112,7 +111,7 @@ def _upgrade_with_retries(
     cls: type, methods: dict[str, bool], options: CarryOver, timeout: float, lock: UpgradeLock, router: CallRouter
 ) -> None:
     """Upgrade an actor, and start again for up to ``timeout`` seconds while its processes restart or move."""
-    deadline = _deadline_after(timeout)
+    deadline = monotonic() + timeout
     while True:
         try:
             return _upgrade_class(cls, methods, options, timeout, lock, router)
@@ -164,7 +163,7 @@ def _try_and_commit(
     # Only the leader's own check needs the right moment, and it is much cheaper to repeat.
     at_any_moment = options and options | {"between_rounds": False}
     dry_run_on_gateways(gateways, state, pack((version,), at_any_moment), timeout)
-    deadline = _deadline_after(timeout)
+    deadline = monotonic() + timeout
     while True:
         lock.check()
         try:
@@ -174,10 +173,6 @@ def _try_and_commit(
             if monotonic() >= deadline:
                 raise
         time.sleep(RETRY_INTERVAL_S)
-
-
-def _deadline_after(timeout: float | None) -> float:
-    return math.inf if timeout is None else monotonic() + timeout  # releases have accepted None
 
 
 def _dry_run_step(name: str, gateway: Any, call: ray.ObjectRef, timeout: float) -> Any:

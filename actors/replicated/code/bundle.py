@@ -33,6 +33,7 @@ from rayrdma.actors.replicated.code.class_inspection import Returns, async_metho
 from rayrdma.actors.replicated.code.data_files import DataFile, are_replaced, find_data_files, with_history
 from rayrdma.actors.replicated.code.packages import bundled_package, find_spec, is_user_module, package_of
 from rayrdma.actors.replicated.code.shipped_modules import Outdated, Source, absent_actors, is_being_imported
+from rayrdma.legacy import accepts_old_names
 from rayrdma.linux_constants import CLOCK_BOOTTIME
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE, Record
@@ -67,7 +68,7 @@ class ModuleSource(Record, frozen=True):
     absent_actors: tuple[str, ...] = ()
 
 
-@hashed_without("data_files", "removed")
+@hashed_without("data_files", "removed", "has_old_names")
 class ClassCode(Record, frozen=True):
     """One version of an actor's class, with the modules that it needs.
 
@@ -85,6 +86,8 @@ class ClassCode(Record, frozen=True):
         waits: the names of the async methods.
         data_files: the files that the modules name, which come from a job.
         removed: the modules that only earlier versions had. The actor's job may still have their files.
+        has_old_names: whether the actor's code may use the names in `rayrdma.legacy`. That is the default, because
+            releases up to 0.5.0 did not store this field.
     """
 
     version: str
@@ -98,6 +101,12 @@ class ClassCode(Record, frozen=True):
     waits: tuple[str, ...] = ()
     data_files: tuple[DataFile, ...] = ()
     removed: tuple[str, ...] = ()
+    has_old_names: bool = True
+
+    @property
+    def needs_old_names(self) -> bool:
+        """Whether a process must accept the old names before it runs this code. `NO_CODE` has no class."""
+        return self.has_old_names and bool(self.kind)
 
     @property
     def modules(self) -> dict[str, ModuleSource]:
@@ -157,7 +166,8 @@ def bundle_class(
         packed = with_content_class_id(cls, packed, sources)
     migration, returns, waits = _migration_digest(cls), returns_of(cls), async_methods_of(cls)
     code = ClassCode(version, packed, dict(methods), sources, captured, migration, True, returns, waits)
-    return msgspec.structs.replace(code, data_files=find_data_files(code.sources))
+    # A stored actor's step or task may create another actor from the stored modules.
+    return msgspec.structs.replace(code, data_files=find_data_files(code.sources), has_old_names=accepts_old_names())
 
 
 def bundle_upgrade(cls: type, methods: Mapping[str, bool], before: ClassCode) -> ClassCode | None:
@@ -174,7 +184,9 @@ def bundle_upgrade(cls: type, methods: Mapping[str, bool], before: ClassCode) ->
     code = bundle_class(cls, methods, others=old, current=True)
     removed = sorted(name for name in {*old, *before.removed} if name not in sys.modules and find_spec(name) is None)
     data_files = tuple(with_history(before.data_files, code.data_files))
-    code = msgspec.structs.replace(code, removed=tuple(removed), data_files=data_files)
+    # Waiting coroutines and functions in the state can keep the old code beyond the upgrade.
+    has_old_names = code.has_old_names or before.has_old_names
+    code = msgspec.structs.replace(code, removed=tuple(removed), data_files=data_files, has_old_names=has_old_names)
     if not bundled_package(cls, old) and code.kind == before.kind and code.version != before.version:
         raise UsageError(
             f"{cls.__name__} is part of the library {package_of(cls.__module__)}, which is not shipped with an actor; "

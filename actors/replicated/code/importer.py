@@ -23,6 +23,7 @@ from rayrdma.actors.replicated.code.shipped_modules import ShippedModules, Sourc
 from rayrdma.actors.replicated.code.stray_threads import install_thread_guard
 from rayrdma.actors.replicated.determinism.install import install
 from rayrdma.actors.replicated.determinism.torch_generator import dedicate_process
+from rayrdma.legacy import accept_old_names
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.pools.members import ClassLoader
@@ -76,6 +77,8 @@ class BundleImporter(ShippedModules):
         if code.packed not in self._sets and (path := first_outdated(code.data_files)):
             logger.warning("this node's %r predates an upgrade; restart the actor from the new release", path)
         used = self._sets.get(code.packed) or self._sets.setdefault(code.packed, ModuleSet(code.sources))
+        if code.needs_old_names:
+            accept_old_names(code.version)
         self.code = code
         self.removed = code.removed
         if used is self._last and not alone:
@@ -113,6 +116,8 @@ class UserProcessModules:
             CodeUnavailable: a module is missing or differs.
         """
         check_same_modules(code)
+        if code.needs_old_names:  # otherwise this replica would fail where the others succeed
+            accept_old_names(code.version)
 
 
 USER_PROCESS_MODULES = UserProcessModules()

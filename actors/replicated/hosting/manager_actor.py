@@ -508,7 +508,5 @@ class ActorManager(Gateway):
             raise refusal from None
 
 
-ObjectManagerActor = actor_class_by_name(
-    ActorManager, "rayrdma.actors.objects.object_manager", "ObjectManagerActor", **GATEWAY_RAY_OPTIONS
-)
+ObjectManagerActor = actor_class_by_name(ActorManager, "ObjectManagerActor", **GATEWAY_RAY_OPTIONS)
 """`ActorManager` as a Ray actor."""

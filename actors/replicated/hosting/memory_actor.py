@@ -314,7 +314,6 @@ def _broadcast_strike(actor: str, name: str, strike: bytes) -> None:
 
 ObjectMemoryActor = actor_class_by_name(
     LogMemoryHost,
-    "rayrdma.actors.objects.memory_host",
     "ObjectMemoryActor",
     num_cpus=0,
     max_restarts=-1,

@@ -141,9 +141,7 @@ def _fetch_spec(name: str) -> ActorSpec:
         time.sleep(RESTART_DELAY_S)
 
 
-ReplicaActor = actor_class_by_name(
-    ReplicaHost, "rayrdma.actors.objects.replica_host", "ReplicaActor", **GATEWAY_RAY_OPTIONS
-)
+ReplicaActor = actor_class_by_name(ReplicaHost, "ReplicaActor", **GATEWAY_RAY_OPTIONS)
 """`ReplicaHost` as a Ray actor."""
 
 

@@ -30,7 +30,7 @@ from typing import Any, ClassVar, TypedDict, Unpack
 from rayrdma.actors.replicated.api.call_targets import ActorWrapper
 from rayrdma.actors.replicated.api.decorator import replicated
 from rayrdma.actors.replicated.api.handle import Handle
-from rayrdma.actors.replicated.api.options import STANDALONE_OPTIONS, check_same_pool, pool_conflict_error
+from rayrdma.actors.replicated.api.options import STANDALONE_OPTIONS, pool_conflict_error
 from rayrdma.actors.replicated.caller.lost_actors import ACTOR_GONE_ERRORS, is_final
 from rayrdma.actors.replicated.directory.create import DEFAULT_POOL
 from rayrdma.actors.replicated.node.transport import Transport
@@ -41,6 +41,7 @@ from rayrdma.actors.replicated.primitives.lease_renewer import (
     shared_lease_renewer,
 )
 from rayrdma.actors.replicated.primitives.steps import Step
+from rayrdma.legacy import pool_of_stored_code
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.waits import WaitCall, digest_of
 from rayrdma.replication.serde.calls import pack
@@ -72,8 +73,6 @@ class Options(TypedDict, total=False):
 
     pool: str | None
     """The name of the pool to create the primitive in, or None for a stand-alone primitive."""
-    shares: str | None
-    """The former name of ``pool``."""
     ttl: float | None
     """The seconds without a call after which the primitive is stopped. By default it never expires."""
     replicas: int
@@ -119,12 +118,12 @@ class Primitive(ActorWrapper):
         ``args`` go to the state class's constructor. They are also part of the actor's label, so an existing primitive
         with other arguments is rejected.
         """
+        if "shares" in options:
+            keywords: Any = dict(options)
+            keywords["pool"] = pool_of_stored_code(options.get("pool"), keywords)
+            options = keywords
         if unknown := sorted(options.keys() - Options.__optional_keys__):
             raise TypeError(f"{type(self).__name__}() got an unexpected keyword argument {unknown[0]!r}")
-        if "shares" in options:
-            options = options.copy()
-            shares = options.pop("shares")
-            check_same_pool(options.setdefault("pool", shares), shares)
         if standalone_options := [option for option in STANDALONE_OPTIONS if option in options]:
             if options.get("pool") is not None:
                 raise pool_conflict_error(standalone_options[0])

@@ -28,6 +28,7 @@ from rayrdma.actors.replicated.replica.missing_environment import find_missing
 from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
 from rayrdma.actors.replicated.spec.job_environment import RESTART_REMEDY
 from rayrdma.actors.replicated.spec.names import NAMESPACE_SEPARATOR
+from rayrdma.legacy import OLD_NAMES_VARIABLE
 from rayrdma.replication.consensus.interface import NO_STATE
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.state_machine.earlier_code import JOB_CODE
@@ -64,7 +65,7 @@ class CallCode:
         key = _setup_key(code, namespace)
         if key not in self._exported:
             self._exported[key] = _export(code, namespace)
-        return self._exported[key]
+        return self._exported[key] + (((OLD_NAMES_VARIABLE, "1"),) if code.needs_old_names else ())
 
     @contextmanager
     def importing(self, sender: str, name: str = "") -> Iterator[None]:

@@ -28,6 +28,7 @@ LINKED_MODULES = (
     *(f"rayrdma.transports.{name}" for name in ("ownership", "sealed", "service", "tcp", "wire_format")),
     *(f"rayrdma.transports.{name}" for name in ("local_socket", "message_stream", "shared_space")),
     "rayrdma.clusters.needs",
+    "rayrdma.legacy",
 )
 _MISSING = object()
 

@@ -44,8 +44,7 @@ def stop_helper_actors(name: str, manager: Any = None) -> None:
         # Check after the listing, so that no delay of this process can make it list a newer actor's parts unnoticed.
         if manager is not None and actors_of(name, "").get(name, manager) != manager:
             return
-        # A replica that an earlier release has left behind lacks its method.
-        calls = [getattr(actor, final_method).remote() for actor in actors if hasattr(actor, final_method)]
+        calls = [getattr(actor, final_method).remote() for actor in actors]
         if calls:  # wait with a timeout, because some of them may be on a lost node
             ray.wait(calls, num_returns=len(calls), timeout=SHUTDOWN_TIMEOUT_S)
         for actor in actors:

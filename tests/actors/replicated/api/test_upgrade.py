@@ -118,8 +118,8 @@ def test_a_dataclass_may_not_lose_a_field_by_an_upgrade() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("shares", [None, "tills"])
-def test_a_captured_value_is_upgraded_and_a_waiting_timer_must_fit(clean_world: Any, shares: str | None) -> None:
+@pytest.mark.parametrize("pool_name", [None, "tills"])
+def test_a_captured_value_is_upgraded_and_a_waiting_timer_must_fit(clean_world: Any, pool_name: str | None) -> None:
     def with_fees(fees: dict[str, int]) -> Any:
         class Till:
             def fee(self) -> int:
@@ -137,7 +137,7 @@ def test_a_captured_value_is_upgraded_and_a_waiting_timer_must_fit(clean_world: 
         def fee(self, way: str) -> int:
             return 3
 
-    till = rayrdma.replicated(shares=shares)(with_fees({"card": 1})).remote()
+    till = rayrdma.replicated(pool=pool_name)(with_fees({"card": 1})).remote()
     try:
         assert till.fee() == 1
         till.upgrade(with_fees({"card": 2}))
@@ -146,7 +146,7 @@ def test_a_captured_value_is_upgraded_and_a_waiting_timer_must_fit(clean_world: 
         with pytest.raises(UsageError, match=r"for Strict\.fee is still pending, .*'way'.* cancel it first$"):
             till.upgrade(Strict)
         assert till.cancel(timer)
-        if shares is None:
+        if pool_name is None:
             with till.join() as local:
                 assert local.fee() == 2
         till.upgrade(Strict)

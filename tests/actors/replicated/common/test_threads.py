@@ -30,7 +30,7 @@ def exit_once(world, owner, name):
 @in_world
 @pytest.mark.parametrize("step", [(ActorRef, "wait_async"), (subscriptions, "resolve")], ids=["loop", "helper"])
 def test_a_watch_reports_the_exit_and_continues(world, caplog, step):
-    tally, heard = rayrdma.replicated(shares="pool")(Tally).remote(), SimpleQueue()
+    tally, heard = rayrdma.replicated(pool="pool")(Tally).remote(), SimpleQueue()
     exit_once(world, *step)
     tally.count.on_change(heard.put, "key")
     leave_pool(tally._info, "a test")

@@ -66,7 +66,7 @@ def test_every_feature_survives_in_the_next_ray(private: tuple[str, Path], tmp_p
 @pytest.mark.usefixtures("stored")
 def test_a_late_mover_does_not_stop_an_actor_that_was_lost_after_its_move(monkeypatch: pytest.MonkeyPatch) -> None:
     """The caller and the pool's controller both move a member. The pool forgets it while the slower one is at work."""
-    pooled = rayrdma.replicated(shares="pool")(Tally)
+    pooled = rayrdma.replicated(pool="pool")(Tally)
     tally, neighbour = (pooled.options(name=name).remote() for name in ("tally", "neighbour"))
     member, is_stored, caller = tally._info, member_move.is_stored, os.getpid()
 
@@ -89,9 +89,9 @@ def test_a_late_mover_does_not_stop_an_actor_that_was_lost_after_its_move(monkey
 
 @pytest.mark.sampled
 @pytest.mark.usefixtures("stored")
-@pytest.mark.parametrize("shares", [None, "pool"])
-def test_a_watch_warns_when_its_actor_is_stopped(shares: str | None, caplog: pytest.LogCaptureFixture) -> None:
-    tally = rayrdma.replicated(shares=shares)(Tally).options(name="watched").remote()
+@pytest.mark.parametrize("pool_name", [None, "pool"])
+def test_a_watch_warns_when_its_actor_is_stopped(pool_name: str | None, caplog: pytest.LogCaptureFixture) -> None:
+    tally = rayrdma.replicated(pool=pool_name)(Tally).options(name="watched").remote()
     tally.count.on_change(lambda count: count > 1 or sys.exit("too few"), "key")
     tally.add("key")
     [failure] = wait_for(lambda: tally.status().failures, "the callback's failure")

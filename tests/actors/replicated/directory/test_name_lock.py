@@ -97,8 +97,8 @@ def test_a_waiter_that_dies_while_it_takes_over_blocks_nobody(store: Store) -> N
 def test_a_creator_that_loses_the_lock_while_its_pool_opens_creates_no_second_actor(
     clean_world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def create(shares: str | None) -> Any:
-        return rayrdma.replicated(shares=shares)(Shop).options(name="shop", get_if_exists=True).remote()
+    def create(pool_name: str | None) -> Any:
+        return rayrdma.replicated(pool=pool_name)(Shop).options(name="shop", get_if_exists=True).remote()
 
     open_pool, rivals = pooling.open_pool, []
 

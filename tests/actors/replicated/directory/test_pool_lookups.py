@@ -48,8 +48,8 @@ class FakeCluster:
     now: float = 0.0
     actors: dict[str, Any] = field(default_factory=dict)
 
-    def add_pool(self, shares: str, result: PooledRef | bool, delay_s: float = 0.0, cause: str = "") -> None:
-        self.actors[POOL_NAME_PREFIX + shares] = FakePool(
+    def add_pool(self, pool_name: str, result: PooledRef | bool, delay_s: float = 0.0, cause: str = "") -> None:
+        self.actors[POOL_NAME_PREFIX + pool_name] = FakePool(
             self, result, delay_s, [Failure(JOURNAL_JOB, cause, 1)] if cause else []
         )
 
@@ -115,8 +115,8 @@ def test_a_full_disk_fails_only_the_lookups_that_depend_on_it(
     clean_world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(pool_registry, "SLOW_LOOKUP_S", 0.0)
-    stored = rayrdma.replicated(storage_path=clean_world.disk.path, shares="full")(Shop)
-    pooled, alone = rayrdma.replicated(shares="healthy")(Shop), rayrdma.replicated(Shop)
+    stored = rayrdma.replicated(storage_path=clean_world.disk.path, pool="full")(Shop)
+    pooled, alone = rayrdma.replicated(pool="healthy")(Shop), rayrdma.replicated(Shop)
     with contextlib.ExitStack() as cleanup:
         shop = stored.options(name="stored").remote()
         cleanup.callback(shop.stop)

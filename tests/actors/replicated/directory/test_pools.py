@@ -50,7 +50,7 @@ def test_they_are_found_shown_and_stopped_by_their_names(on_ray, capfd):
     assert running_actor_names() == ["rayrdma.pool.default"]
     for other in (
         lambda: rayrdma.Lock("a/b"),
-        lambda: rayrdma.Dict("a/b", shares="other"),
+        lambda: rayrdma.Dict("a/b", pool="other"),
         lambda: rayrdma.Group("a/b"),
     ):
         with pytest.raises(UsageError, match=r"^'a/b' is the name of a Counter\(\), not of a "):
@@ -81,10 +81,10 @@ def test_they_are_found_shown_and_stopped_by_their_names(on_ray, capfd):
 
 
 def test_who_make_one_name_in_several_pools_at_once_get_one_object(clean_world):
-    first = [rayrdma.Counter(shares=shares) for shares in "ab"]
+    first = [rayrdma.Counter(pool=pool_name) for pool_name in "ab"]
     with ThreadPoolExecutor() as threads:
         for name in map(str, range(10)):
-            made = list(threads.map(lambda shares, name=name: rayrdma.Counter(name, shares=shares), "abab"))
+            made = list(threads.map(lambda pool_name, name=name: rayrdma.Counter(name, pool=pool_name), "abab"))
             assert [counter.add() for counter in made] == [1, 2, 3, 4]
             made[0].stop()
     for counter in first:
@@ -97,18 +97,18 @@ def test_who_make_one_name_in_several_pools_at_once_get_one_object(clean_world):
         (lambda: rayrdma.Counter("x" * 10**7), "^the name 'x{20}'... has 10,000,000 characters; use at most 4,096"),
         (lambda: rayrdma.Counter("rayrdma.pool.default"), "is reserved for rayrdma's own actors"),
         (lambda: rayrdma.Counter("a/replica-0"), "is reserved for rayrdma's own actors"),
-        (lambda: rayrdma.Counter(shares="a b"), "^pool must be a name of up to 60 letters, digits and hyphens"),
-        (lambda: rayrdma.Counter(shares=True), "^pool must be a name"),
-        (lambda: rayrdma.Lock(shares="a", replicas=3), "^replicas= applies only to a stand-alone actor .* pool="),
+        (lambda: rayrdma.Counter(pool="a b"), "^pool must be a name of up to 60 letters, digits and hyphens"),
+        (lambda: rayrdma.Counter(pool=True), "^pool must be a name"),
+        (lambda: rayrdma.Lock(pool="a", replicas=3), "^replicas= applies only to a stand-alone actor .* pool="),
         (
-            lambda: rayrdma.replicated(machines=1)(dict).options(shares="a"),
+            lambda: rayrdma.replicated(machines=1)(dict).options(pool="a"),
             "^machines= applies only to a stand-alone actor",
         ),
         *(
             (lambda ttl=ttl: rayrdma.Queue(ttl=ttl), "^ttl must be a positive number of seconds")
             for ttl in (0, "1", float("nan"))
         ),
-        (lambda: rayrdma.together(3), r"^transaction takes actor methods with their arguments, as in .*, not 3$"),
+        (lambda: rayrdma.transaction(3), r"^transaction takes actor methods with their arguments, as in .*, not 3$"),
     ],
 )
 def test_what_can_not_be_is_refused_before_a_ray_is_started(make, told):
@@ -118,18 +118,18 @@ def test_what_can_not_be_is_refused_before_a_ray_is_started(make, told):
 
 def test_a_step_over_several_is_all_or_nothing(clean_world):
     a, b = Account.remote(10), Account.remote()
-    count, receipts, lock = rayrdma.Counter(shares="bank"), rayrdma.Queue(1, shares="bank"), rayrdma.Lock(shares="bank")
+    count, receipts, lock = rayrdma.Counter(pool="bank"), rayrdma.Queue(1, pool="bank"), rayrdma.Lock(pool="bank")
     apart = rayrdma.Counter()
     later = a.put.remote(1)
-    assert rayrdma.together((a.take, 11), (b.put, ray.put(11)), (count.add,)) == [0, 11, 1]
+    assert rayrdma.transaction((a.take, 11), (b.put, ray.put(11)), (count.add,)) == [0, 11, 1]
     assert (ray.get(later), b.pay(a, 2, receipts)) == (11, 9)
     for error, told, step in [
-        (ValueError, "only 2 is left", lambda: rayrdma.together((b.put, 3), (count.add,), (a.take, 3))),
+        (ValueError, "only 2 is left", lambda: rayrdma.transaction((b.put, 3), (count.add,), (a.take, 3))),
         (Full, None, lambda: b.pay(a, 1, receipts)),
         (
             UsageError,
             r"is not in the pool of this transaction: .* with the same pool= and storage path",
-            lambda: rayrdma.together((a.put, 1), (apart.add,)),
+            lambda: rayrdma.transaction((a.put, 1), (apart.add,)),
         ),
         (UsageError, r"is not in the pool of this transaction: .* rayrdma\.send", lambda: a.call(apart.add)),
         (UsageError, "cannot use a lease", lambda: a.call(lock.acquire)),
@@ -138,7 +138,7 @@ def test_a_step_over_several_is_all_or_nothing(clean_world):
     ]:
         with pytest.raises(error, match=told):
             step()
-    assert rayrdma.together(a.get, b.get, count.value) == [2, 9, 1]
+    assert rayrdma.transaction(a.get, b.get, count.value) == [2, 9, 1]
     for each in a, b, count, receipts, lock, apart:
         each.stop()
 
@@ -178,7 +178,7 @@ if tariff.RATE == 2:
     import extra
     rayrdma.get_actor(meter.status().pool).upgrade(tariff.Meter)
     assert rayrdma.get_actor("first").use() == tariff.Rate(2)
-    things = rayrdma.Dict("things", shares="meters")
+    things = rayrdma.Dict("things", pool="meters")
     things["own"] = extra.Thing()
     assert (type(things["own"]), things["before"]) == (extra.Thing, 1)
 """
@@ -188,7 +188,7 @@ import rayrdma
 RATE = {}
 class Rate(NamedTuple):
     cents: int
-@rayrdma.replicated(shares="meters")
+@rayrdma.replicated(pool="meters")
 class Meter:
     def __init__(self):
         self.rates = []
@@ -202,7 +202,7 @@ class Meter:
 @pytest.mark.slow
 @live
 def test_each_keeps_its_own_version_and_one_leaves_for_a_module_that_the_pool_lacks(on_ray, tmp_path):
-    things = rayrdma.Dict("things", shares="meters")
+    things = rayrdma.Dict("things", pool="meters")
     things["before"] = 1
     for rate, name in enumerate(("first", "second"), 1):
         (folder := tmp_path / name).mkdir()
@@ -235,7 +235,7 @@ def test_the_next_cluster_has_each_of_them_and_each_has_a_backup(on_ray, tmp_pat
     with pytest.raises(UsageError, match=r"'a' is the name of a tests\.actors\.bank\.Account, not of a Dict"):
         rayrdma.Dict("a")
     a, b = rayrdma.get_actor("a"), Account.options(name="b", get_if_exists=True).remote()
-    wait_for(lambda: rayrdma.together(a.get, b.get) == [1, 9], "the timer")
+    wait_for(lambda: rayrdma.transaction(a.get, b.get) == [1, 9], "the timer")
     lose((status := a.status()).pool, status.leader.pid)
     assert main(["restore", file, "b", "--replace"]) == 0
     a, b = rayrdma.get_actor("a"), rayrdma.get_actor("b")

@@ -94,21 +94,22 @@ def test_a_stop_that_cannot_reach_the_storage_is_completed_later(clean_world: An
         rayrdma.get_actor("shop", storage_path=storage)
 
 
-@pytest.mark.parametrize("shares", [None, "mall"])
+@pytest.mark.parametrize("pool_name", [None, "mall"])
 def test_a_stored_actor_comes_back_after_its_shared_memory_was_removed(
-    clean_world: Any, tmp_path: Path, shares: str | None
+    clean_world: Any, tmp_path: Path, pool_name: str | None
 ) -> None:
-    shop = shop_in(tmp_path, shares=shares)
+    shop = shop_in(tmp_path, pool=pool_name)
     try:
         sold = shop.sell(3)
         for find in (
             lambda: rayrdma.get_actor("shop", storage_path=tmp_path),
-            lambda: shop_in(tmp_path, shares=shares),
+            lambda: shop_in(tmp_path, pool=pool_name),
         ):
             wait_for(lambda: shop.status().whole, "all replicas")
             pids = {replica.pid for replica in shop.status().replicas.values() if replica}
             remove_shared_memory(shop)
-            if shares:  # a pool's replicas serve open connections until they exit, which is after Ray frees their names
+            # A pool's replicas serve open connections until they exit, which is after Ray frees their names.
+            if pool_name:
                 wait_until_gone(lambda: actor_names() | (pids & clean_world.kernel.processes.keys()))  # noqa: B023
             assert (found := find()).sell(1) == sold + 1
             sold += 1

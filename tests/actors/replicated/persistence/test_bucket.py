@@ -104,7 +104,7 @@ def test_calls_wait_for_a_bucket_and_nothing_is_lost(on_ray: str, server: Server
 
 def test_a_pool_is_found_in_a_bucket_by_the_name_of_one_of_its_objects(on_ray: str, server: Server) -> None:
     uri = server.uri
-    pooled = rayrdma.replicated(storage_path=uri, flush_seconds=0, shares="shops")(Shop)
+    pooled = rayrdma.replicated(storage_path=uri, flush_seconds=0, pool="shops")(Shop)
     shop = pooled.options(name="shop").remote()
     assert shop.sell(1) == 1
     lose((status := shop.status()).pool, status.leader.pid)

@@ -388,7 +388,7 @@ def test_a_program_that_owns_its_ray_leaves_nothing_to_replay(authenticated, tmp
         from tests.actors.volatile import Volatile
         ray.init("local", include_dashboard=False, num_cpus=1)
         for name, pool in ("ledger", None), ("pooled", "test"):
-            rayrdma.replicated(shares=pool)(Volatile).options(name=name).remote().add(1)
+            rayrdma.replicated(pool=pool)(Volatile).options(name=name).remote().add(1)
     """
     environment = os.environ | {"RAYRDMA_STORAGE_PATH": str(tmp_path), "RAY_TMPDIR": str(authenticated)}
     subprocess.run([sys.executable, "-c", program], cwd=Path(__file__).parents[4], env=environment, check=True)
@@ -401,7 +401,7 @@ def test_a_program_that_owns_its_ray_leaves_nothing_to_replay(authenticated, tmp
 @pytest.mark.live
 @pytest.mark.parametrize("pool", [None, "test"])
 def test_an_exception_with_its_own_constructor_arrives_through_ray(on_ray, pool):
-    ledger = rayrdma.replicated(shares=pool)(Volatile).remote()
+    ledger = rayrdma.replicated(pool=pool)(Volatile).remote()
     with pytest.raises(Declined, match="visa: no money") as raised:
         ray.get(ledger.charge.remote("visa"))
     assert raised.value.card == "visa"

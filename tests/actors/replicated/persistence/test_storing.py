@@ -332,7 +332,7 @@ def lose(name: str, pid: int) -> None:
 def test_the_next_cluster_finds_an_object_by_its_name(
     stored_job: None, tmp_path: Path, capfd: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
-    settings = rayrdma.Dict("settings", shares=None)
+    settings = rayrdma.Dict("settings", pool=None)
     settings["rate"] = 0.1
     assert not caplog.messages
     assert rayrdma.Dict("settings", storage_path=tmp_path / "other")["rate"] == 0.1
@@ -364,11 +364,11 @@ def test_the_next_cluster_finds_an_object_by_its_name(
 
 
 @pytest.mark.sampled
-@pytest.mark.parametrize("shares", [None, "pool"])
+@pytest.mark.parametrize("pool_name", [None, "pool"])
 def test_a_handle_goes_on_with_an_object_that_was_lost(
-    stored_world: Any, shares: str | None, monkeypatch: pytest.MonkeyPatch
+    stored_world: Any, pool_name: str | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    shop = rayrdma.replicated(shares=shares)(Shop).options(name="shop").remote()
+    shop = rayrdma.replicated(pool=pool_name)(Shop).options(name="shop").remote()
     idle, remote, stops = (rayrdma.get_actor("shop") for _ in range(3))
     assert (shop.sell(1), idle.sell(1), ray.get(remote.sell.remote(1))) == (1, 2, 3)
     status = wait_for(lambda: (status := shop.status()).whole and status, "all replicas")
@@ -380,7 +380,7 @@ def test_a_handle_goes_on_with_an_object_that_was_lost(
     monkeypatch.setattr("rayrdma.actors.replicated.caller.call_router.PROBE_AFTER_IDLE_S", 0)
     assert (shop.sell(1), idle.sell(1), ray.get(remote.sell.remote(1))) == (4, 5, 6)
     stops.stop()
-    another = rayrdma.replicated(shares=shares)(Shop).options(name="shop").remote()
+    another = rayrdma.replicated(pool=pool_name)(Shop).options(name="shop").remote()
     with pytest.raises(ray.exceptions.ActorDiedError, match="was stopped"):
         shop.sell(1)
     assert another.sell(1) == 1

@@ -145,14 +145,14 @@ def test_a_token_is_stored_before_it_is_returned_despite_flush_seconds(
     clean_world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(base, "replicated", partial(rayrdma.replicated, flush_seconds=3600))
-    lock = rayrdma.Lock("flushed", lease=3600, storage_path=tmp_path / "running", shares=None, replicas=1)
+    lock = rayrdma.Lock("flushed", lease=3600, storage_path=tmp_path / "running", pool=None, replicas=1)
     assert lock._actor._info.spec.storage.flush_seconds == 3600
     token = lock.acquire()
     back_up(str(tmp_path / "running"), "flushed", tmp_path / "crash.backup")  # It has what a crash would leave.
     lock.release()
     lock.stop()
     restore(str(tmp_path / "restored"), "flushed", tmp_path / "crash.backup")
-    lock = rayrdma.Lock("flushed", storage_path=tmp_path / "restored", shares=None, replicas=1)
+    lock = rayrdma.Lock("flushed", storage_path=tmp_path / "restored", pool=None, replicas=1)
     lock.take_over(token)
     lock.release()
     lock.stop()

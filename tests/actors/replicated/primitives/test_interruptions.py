@@ -288,13 +288,13 @@ async def check_cancellations(jobs: rayrdma.Queue) -> None:
 
 @pytest.mark.slow
 @pytest.mark.live
-@pytest.mark.parametrize(("shares", "through_ray"), [("default", False), (None, False), ("default", True)])
+@pytest.mark.parametrize(("pool_name", "through_ray"), [("default", False), (None, False), ("default", True)])
 def test_real_primitives_lose_nothing(
-    on_ray: str, monkeypatch: pytest.MonkeyPatch, shares: str | None, through_ray: bool
+    on_ray: str, monkeypatch: pytest.MonkeyPatch, pool_name: str | None, through_ray: bool
 ) -> None:
     monkeypatch.setattr(claims, "CLEANUP_WAIT_S", 60.0)  # The machine may be busy.
     with contextlib.ExitStack() as stack:
-        jobs, entries, lock = made = rayrdma.Queue(shares=shares), rayrdma.Dict(), rayrdma.Lock()
+        jobs, entries, lock = made = rayrdma.Queue(pool=pool_name), rayrdma.Dict(), rayrdma.Lock()
         for each in made:
             stack.callback(each.stop)
             if through_ray:

@@ -64,7 +64,7 @@ def test_one_that_an_earlier_release_has_made_has_the_methods_of_today(clean_wor
         earlier.setattr(
             "rayrdma.actors.replicated.api.replicated_class.methods_of", lambda kind: {"get": False, "put": False}
         )
-        older = rayrdma.Queue(name="jobs", shares=None)
+        older = rayrdma.Queue(name="jobs", pool=None)
         assert "size" not in older._actor._info.spec.reads
         assert older.qsize() == 0
         assert older.dead_letters() == []

@@ -120,9 +120,9 @@ def test_an_actor_is_deleted_only_after_the_log_has_decided_its_expiry():
             check.cancel()
 
 
-@pytest.mark.parametrize("shares", ["paused", None])
-def test_a_pause_of_all_replicas_ends_no_lease_and_no_ttl(clean_world, shares):
-    election = rayrdma.Election("paused head", lease=3, ttl=3, shares=shares)
+@pytest.mark.parametrize("pool_name", ["paused", None])
+def test_a_pause_of_all_replicas_ends_no_lease_and_no_ttl(clean_world, pool_name):
+    election = rayrdma.Election("paused head", lease=3, ttl=3, pool=pool_name)
     election.campaign("me")
     kernel, actor, done = clean_world.kernel, rayrdma.get_actor("paused head"), threading.Event()
 

@@ -36,7 +36,7 @@ def run_everywhere(world: Any, pool: Any, function: Any, *args: object) -> None:
 def test_a_member_shows_its_own_failures_and_those_of_its_pool(
     clean_world: Any, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    pooled = rayrdma.replicated(shares="mall")(Shop)
+    pooled = rayrdma.replicated(pool="mall")(Shop)
     first, second = (pooled.options(name=name).remote() for name in ("first", "second"))
     pool, origin = first._info.pool.ref, first._info.spec.origin
     try:

@@ -185,7 +185,7 @@ def test_a_message_for_a_receiver_that_is_missing_or_down_can_be_cancelled(relay
 
 @pytest.mark.slow
 def test_cancel_says_which_messages_arrive_and_the_receiver_forgets_stopped_senders(relay):
-    pooled, delivered = rayrdma.replicated(shares="senders")(Relay), []
+    pooled, delivered = rayrdma.replicated(pool="senders")(Relay), []
     kept = pooled.remote()
     for round in range(30):
         sender = pooled.remote()
