@@ -3,7 +3,7 @@
 Agreement applies only to processes that are not Byzantine. Validity is weak: if no process is Byzantine, the decided
 value must have been proposed; otherwise any value is valid.
 
-Values are compared in encoded form, so 1, 1.0 and True are three different values, as they are on the wire.
+`rayrdma.model.equality` says when two values are the same.
 """
 
 from __future__ import annotations
@@ -11,7 +11,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
-from .regions import ENCODE, Value
+from .equality import same_value, value_key
+from .regions import Value
 from .trace import Decided
 from .violation import Violation
 
@@ -36,7 +37,7 @@ def agreement(observation: Outcome) -> Violation | None:
     decided: dict[int, Decided] = {}
     for other in observation.decisions:
         first = decided.setdefault(other.slot, other)
-        if other.value is not first.value and ENCODE(other.value) != ENCODE(first.value):
+        if not same_value(other.value, first.value):
             where = f" in slot {other.slot}" if other.slot else ""
             return Violation(
                 "agreement",
@@ -44,6 +45,29 @@ def agreement(observation: Outcome) -> Violation | None:
                 f"p{other.process} decided {other.value!r} at {other.time:g}{where}",
             )
     return None
+
+
+def uncompared_decisions(observation: Outcome) -> str:
+    """Return why `agreement` shows nothing about two different decisions, or an empty string.
+
+    It compares decisions slot by slot. That relates all deciders only if shared slots link each to every other.
+    """
+    decisions = observation.decisions
+    if not any(decided.slot for decided in decisions):
+        return ""
+    slots_of: dict[int, set[int]] = {}
+    for decided in decisions:
+        slots_of.setdefault(decided.process, set()).add(decided.slot)
+    linked = slots_of.pop(decisions[0].process)
+    while joining := [process for process, slots in slots_of.items() if not linked.isdisjoint(slots)]:
+        linked.update(*map(slots_of.pop, joining))
+    first = decisions[0]
+    if not slots_of or all(same_value(decided.value, first.value) for decided in decisions):
+        return ""
+    return (
+        f"p{first.process} and p{min(slots_of)} decided in no common slot, so their values were never compared; "
+        "pass a slot only in a log, and let a process that installs a snapshot decide its last slot"
+    )
 
 
 def decides_requests(observation: Outcome) -> bool:
@@ -55,9 +79,9 @@ def validity(observation: Outcome) -> Violation | None:
     """Check that each decided value was proposed by some process. Runs with Byzantine processes are exempt."""
     if observation.byzantine or decides_requests(observation):
         return None
-    proposed = {ENCODE(value) for value in observation.inputs}
+    proposed = set(map(value_key, observation.inputs))
     for decided in observation.decisions:
-        if ENCODE(decided.value) not in proposed:
+        if value_key(decided.value) not in proposed:
             return Violation("validity", f"p{decided.process} decided {decided.value!r}, which nobody proposed")
     return None
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from rayrdma.laboratory.log_harness.replicated_log import ReplicatedLog
+from rayrdma.model.equality import same_value
 from rayrdma.model.operations import CHANGE_PERMISSION, COMPARE_AND_SWAP, WRITE
 from rayrdma.model.outcomes import NAK
 from rayrdma.model.permissions import exclusive_write_to_caller, static
@@ -96,7 +97,7 @@ def _goals_in_trace(observation: Observation) -> Iterator[str]:
     encoded: dict[int, bytes] = {}
     took: set[int] = set()
     dead: set[int] = set()
-    decided = False
+    decided, inputs = False, observation.inputs
     for event in observation.trace or ():
         if type(event) is Issued and event.operation is WRITE:
             writing[event.process, event.memory] = event.region
@@ -133,8 +134,6 @@ def _goals_in_trace(observation: Observation) -> Iterator[str]:
         elif type(event) is Decided:
             if event.process in took:
                 yield TOOK_OVER
-            if not (decided or observation.protocol.clients) and ENCODE(event.value) != ENCODE(
-                observation.inputs[event.process]
-            ):
+            if not (decided or observation.protocol.clients or same_value(event.value, inputs[event.process])):
                 yield ADOPTED
             decided = True

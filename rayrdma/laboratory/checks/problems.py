@@ -7,8 +7,8 @@ from functools import partial
 from typing import Any
 
 from rayrdma.model.consensus import agreement, integrity, validity
+from rayrdma.model.equality import same_value, value_key
 from rayrdma.model.errors import UsageError
-from rayrdma.model.regions import ENCODE
 
 from .observation import Check, Observation, Violation, notes
 from .outcome import TerminatesIf
@@ -37,7 +37,7 @@ class KAgreement:
     k: int
 
     def __call__(self, observation: Observation) -> Violation | None:
-        deciders = {ENCODE(decided.value): decided for decided in observation.decisions}
+        deciders = {value_key(decided.value): decided for decided in observation.decisions}
         if len(deciders) <= self.k:
             return None
         shown = ", ".join(f"p{each.process} decided {each.value!r}" for each in [*deciders.values()][: self.k + 1])
@@ -110,7 +110,7 @@ class NoCreation:
             return None
         sent = observation.inputs[self.sender]
         for decided in observation.decisions:
-            if ENCODE(decided.value) != ENCODE(sent):
+            if not same_value(decided.value, sent):
                 what = f"p{decided.process} delivered {decided.value!r}, but p{self.sender} broadcast {sent!r}"
                 return Violation("no creation", what)
         return None

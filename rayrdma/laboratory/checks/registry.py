@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any, NamedTuple
 
 from rayrdma.laboratory.log_harness.replicated_log import ReplicatedLog
-from rayrdma.model.consensus import decides_requests, validity
+from rayrdma.model.consensus import agreement, decides_requests, uncompared_decisions, validity
 from rayrdma.model.errors import ProtocolError
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.tasks import describe_protocol_error
@@ -203,7 +203,11 @@ def _why_not_run(check: Check, observation: Observation, is_declared: bool) -> s
 def _evaluate(check: Check, observation: Observation) -> Checked:
     if isinstance(check, Sometimes):
         return Checked(check, None, "" if call_check(check.is_reached, observation) else NOT_REACHED)
-    return Checked(check, run_check(check, observation))
+    violation = run_check(check, observation)
+    # The checks of a built-in log compare the states of its replicas, also across snapshots.
+    if check is agreement and violation is None and not issubclass(observation.protocol, ReplicatedLog):
+        return Checked(check, None, why := uncompared_decisions(observation), is_required=bool(why))
+    return Checked(check, violation)
 
 
 def call_check(function: Callable[[Observation], Any], observation: Observation) -> Any:

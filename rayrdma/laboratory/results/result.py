@@ -6,7 +6,7 @@ The *causal depth* of a decision is the number of delays in the chain of events 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Hashable, Iterable, Sequence
 from enum import StrEnum
 from typing import Any, TypeVar
 
@@ -14,6 +14,7 @@ import msgspec
 
 from rayrdma.laboratory.checks.observation import Observation
 from rayrdma.laboratory.costs import Costs
+from rayrdma.model.equality import value_key
 from rayrdma.model.trace import as_json_value
 
 DECIDED, DONE, VIOLATED, BLOCKED, UNKNOWN = "decided", "done", "violated", "blocked", "unknown"
@@ -217,6 +218,7 @@ def summarize_round(observation: Observation, live: bool) -> Round:
 def group_by_value(decisions: Iterable[tuple[P, Any]]) -> dict[str, list[P]]:
     """Return the processes that decided each value, by the value's text."""
     groups: dict[str, list[P]] = {}
+    texts: dict[Hashable, str] = {}
     for process, value in decisions:
-        groups.setdefault(repr(value), []).append(process)
+        groups.setdefault(texts.setdefault(value_key(value), repr(value)), []).append(process)
     return groups
