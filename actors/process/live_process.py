@@ -243,7 +243,6 @@ class LiveProcess(Process):
         self._acked: Completion[Outcome] = Completion(self)
         self._acked.complete(ACK, 0)
         self._kind = protocol
-        self.sends = frozenset(protocol.messages)
         self.steps_locally = protocol.steps_locally and graph is not None
         self.protocol = protocol(self)
         self._main: Task[Any] | None = None

@@ -67,11 +67,7 @@ def sum_costs(counts: Iterable[Counts], uncounted: int = 0) -> Costs:
 
 def message_size(message: Any) -> int:
     """Return the size of a message in bytes."""
-    try:
-        return len(ENCODE(message))
-    except (TypeError, OverflowError, ValueError, RecursionError):
-        # A simulated message may hold what no link carries, such as an integer of more than 64 bits.
-        return len(repr(message))
+    return len(ENCODE(message))
 
 
 def count_connections(process: int, accessed: Collection[int], graph: Graph | None) -> int:

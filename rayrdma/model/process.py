@@ -12,15 +12,18 @@ takes 1 and a memory operation 2. An event's *causal depth* is the number of del
 
 from __future__ import annotations
 
+import math
 import random
 from abc import abstractmethod
 from collections import deque
 from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping, Sequence
-from typing import Any
+from operator import index
+from typing import Any, SupportsIndex
 
 from rayrdma.model.cached import cached_property
 
-from .errors import NoSuchRegister, ProtocolError, ValueTooLarge
+from .boundary import Boundary
+from .errors import NoSuchRegister, ProtocolError
 from .graph import Graph, reachable_memories
 from .operations import (
     CHANGE_PERMISSION,
@@ -28,6 +31,7 @@ from .operations import (
     LOCAL_STEP_KINDS,
     OPERATION_DELAYS,
     READ,
+    READ_KINDS,
     READ_RANGE,
     READ_REGION,
     WRITE,
@@ -38,6 +42,7 @@ from .outcomes import Outcome
 from .permissions import Permission
 from .regions import Record, Region, Value
 from .signatures import Signatures, Signed, T
+from .source_location import caller_location
 from .stable import Stable
 from .tasks import Completion, Event, First, Nursery, Shortfall, Signal, Task, Winner
 from .waits import Deposition, Leadership, Quorum, Receive, Sleep, WaitContext, Watch
@@ -65,14 +70,14 @@ class Process(WaitContext):
         decided_before_restart: whether an earlier incarnation has made the process's single decision.
         slot: the log slot of the last decision; 0 for a protocol that decides only once.
         decision_depth: the causal depth of the last decision, in delays.
-        sends: the message types that the protocol declares, which `send` enforces; None allows any type.
+        boundary: what every message and stored value passes through; None if the engine's caller is trusted.
     """
 
     # Use slots, because CPython's lookups are slow on an object with more than 30 entries in its __dict__.
     __slots__ = (
         "__dict__", "_arrivals", "_depositions", "_elections", "_inbox", "_leading", "_outstanding", "_posted",
-        "_queued", "_receivers", "_seed", "decided", "decided_before_restart", "decision", "decision_depth", "graph",
-        "memories", "observed", "reach", "regions", "restarts", "sends", "slot", "steps_locally",
+        "_queued", "_receivers", "_seed", "boundary", "decided", "decided_before_restart", "decision",
+        "decision_depth", "graph", "memories", "observed", "reach", "regions", "restarts", "slot", "steps_locally",
     )  # fmt: skip
 
     def __init__(
@@ -89,7 +94,7 @@ class Process(WaitContext):
         self.slot = 0
         self.restarts = 0
         self.steps_locally = False  # whether reads and writes of its own memory take no delay
-        self.sends: Collection[type[Record]] | None = None
+        self.boundary: Boundary | None = None
         self.observed = True  # whether an observer needs the decision of every slot
         self.decision: Value = None
         self.decision_depth = 0
@@ -192,7 +197,7 @@ class Process(WaitContext):
 
         The registers are read in order. Each is read atomically, but the range as a whole is not.
         """
-        self._check_range(region, first, count)
+        self._check_range(region, first, count := self._integer(count, "a count"))
         return self._post(Operation(self, READ_RANGE, memory, region, first, count, self.current))
 
     def write(self, memory: int, region: str, register: int, value: Any) -> Completion[Outcome]:
@@ -260,15 +265,18 @@ class Process(WaitContext):
         """Send a message without blocking. Delivery takes 1 delay, and links neither lose nor duplicate messages.
 
         Raises:
-            ProtocolError: the protocol does not declare messages of this type.
+            ProtocolError: there is no such process, or the message does not fit a type that the protocol declares.
         """
-        if self.sends is not None and type(message) not in self.sends:
-            kind = type(message).__name__
-            raise ProtocolError(
-                f"p{self.id} sends a {kind}, which its protocol does not declare; real processes can exchange "
-                f"only declared types, so add it: messages = ({kind}, ...)"
-            )
-        self._send(to, message, self.current.depth + 1)
+        if self.boundary is None:
+            self._send(to, message, self.current.depth + 1)
+        else:
+            self._send_across(self.boundary, to, message, self.current.depth + 1)
+
+    def _send_across(self, boundary: Boundary, to: int, message: Record, depth: int) -> None:
+        if type(to) is not int or not 0 <= to < self.n:
+            to = self._party(to, "process", self.n)
+        if (arrived := boundary.message(self.id, message)) is not None:
+            self._send(to, arrived, depth)
 
     def broadcast(self, message: Record) -> None:
         """Send a message to every process, this one included."""
@@ -321,6 +329,8 @@ class Process(WaitContext):
 
     def sleep(self, duration: float) -> Completion[None]:
         """Wait for ``duration``, measured in delays in the simulator and in milliseconds in a live run."""
+        if not duration < math.inf:
+            raise ProtocolError(f"p{self.id} sleeps for {duration}; pass a finite number ({caller_location()})")
         sleep = Sleep(self)
         self._start_timer(sleep, duration)
         return sleep
@@ -418,6 +428,9 @@ class Process(WaitContext):
                 f"p{self.id} decided {self.decision!r} and then {value!r}"
                 + (f" in slot {slot}, after slot {self.slot}" if slot else "; a process decides once")
             )
+        if self.boundary is not None:
+            value = self.boundary.recorded(self.id, "decision", value)
+            slot = slot if type(slot) is int else self._integer(slot, "a slot")
         self.decided = True
         self.slot = slot
         self.decision = value
@@ -453,10 +466,14 @@ class Process(WaitContext):
             exists = 0 <= register < self.regions[region].registers
         except KeyError:
             raise NoSuchRegister(
-                f"there is no region {region!r}; the protocol declares {', '.join(self.regions) or 'none'}"
+                f"there is no region {region!r}; the protocol declares {', '.join(self.regions) or 'none'} "
+                f"({caller_location()})"
             ) from None
         if not exists:
-            self.regions[region].check_register(register)
+            last = self.regions[region].registers - 1
+            raise NoSuchRegister(
+                f"region {region!r} has registers 0 to {last}, there is no register {register} ({caller_location()})"
+            )
 
     def _check_range(self, region: str, first: int, count: int) -> None:
         self._check_register(region, first)
@@ -466,9 +483,32 @@ class Process(WaitContext):
             )
         self._check_register(region, first + count - 1)
 
+    def _recorded_note(self, value: Any) -> Any:
+        assert self.boundary is not None
+        return self.boundary.recorded(self.id, "note", value)
+
+    def _integer(self, number: Any, what: str) -> int:
+        if not isinstance(number, SupportsIndex):
+            raise ProtocolError(f"p{self.id} passes {number!r} as {what}; pass an integer ({caller_location()})")
+        return index(number)
+
+    def _party(self, number: Any, kind: str, count: int) -> int:
+        """Return the id of a process or a memory as an `int`, or raise ProtocolError if the run has no such party."""
+        if not 0 <= (number := self._integer(number, f"a {kind}")) < count:
+            known = f"{kind[0]}0 to {kind[0]}{count - 1}" if count else "none"
+            raise ProtocolError(f"p{self.id} addresses {kind} {number}, but the run has {known} ({caller_location()})")
+        return number  # type: ignore[no-any-return]
+
     def _post(self, operation: Operation) -> Operation:
         """Issue an operation now, or queue it if another operation is outstanding on the same memory."""
         memory = operation.memory
+        if self.boundary is not None:
+            if type(memory) is not int or not 0 <= memory < len(self.memories):
+                memory = operation.memory = self._party(memory, "memory", len(self.memories))
+            if type(operation.register) is not int:
+                operation.register = self._integer(operation.register, "a register")
+            if operation.kind not in READ_KINDS:
+                operation.argument = self.boundary.argument(self.id, self.regions[operation.region], operation)
         if self._outstanding[memory] is None:
             self._outstanding[memory] = operation
             self._posted += 1
@@ -497,11 +537,10 @@ class Process(WaitContext):
             if not following.task.fenced:  # drop operations that were queued by a task that is now fenced
                 if depth > following.depth:
                     following.depth = depth
-                try:
-                    self._post(following)
-                except ValueTooLarge as error:  # the writing task is not running, so report the error here
-                    self._on_error(error)
-                    raise
+                self._outstanding[memory] = following
+                self._posted += 1
+                following.number = self._posted
+                self._issue(following)
                 break
         operation.complete(response, depth)
 

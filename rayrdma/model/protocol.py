@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
-from functools import cache, reduce
-from operator import or_
 from typing import Any, ClassVar, NamedTuple
 
 import msgspec
 
+from .boundary import message_decoder
 from .consensus import CONSENSUS
 from .errors import ProtocolError, RayrdmaError
 from .process import Process
@@ -166,26 +165,8 @@ def tolerated_failures(protocol: type[Protocol], n: int, m: int) -> Failures:
 
 def read_message(protocol: type[Protocol], data: bytes | msgspec.Raw) -> Record | None:
     """Decode ``data`` as one of the protocol's declared message types. Return None if it is not one of them."""
-    decode = _decoder(tuple(protocol.messages))
-    if decode is None:
-        return None
     try:
-        message: Record = decode_checked(decode, bytes(data))
+        message: Record = decode_checked(message_decoder(tuple(protocol.messages)), bytes(data))
     except MALFORMED_DATA_ERRORS:
         return None
     return message
-
-
-def explain_malformed(protocol: type[Protocol], data: bytes | msgspec.Raw) -> str:
-    """Return why `read_message` rejects a message of a declared type."""
-    try:
-        decode_checked(_decoder(tuple(protocol.messages)), bytes(data))
-    except MALFORMED_DATA_ERRORS as error:
-        return str(error)
-    raise AssertionError("the message is well-formed")
-
-
-@cache
-def _decoder(messages: tuple[type[Record], ...]) -> Any:
-    # The key is not the protocol's class: each incarnation of a replica has its own, which the cache would keep alive.
-    return msgspec.msgpack.Decoder(reduce(or_, messages)).decode if messages else None

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import linecache
+import sys
 import sysconfig
+import traceback
 from collections.abc import Iterable
 from types import FrameType
 
 _PACKAGE = __file__.rpartition("/model/")[0]
-_PROTOCOL_PATHS = tuple(f"{_PACKAGE}/{package}/" for package in ("protocols", "replication", "faults"))
+_PROTOCOL_PATHS = tuple(
+    f"{_PACKAGE}/{package}/" for package in ("protocols", "replication", "laboratory/faults/byzantine")
+)
 _LIBRARY_PATHS = (f"{_PACKAGE}/", "<", *(f"{sysconfig.get_path(name)}/" for name in ("stdlib", "purelib", "platlib")))
 
 Line = tuple[FrameType, int]
@@ -27,7 +31,17 @@ def protocol_source_location(lines: Iterable[Line]) -> str:
     return f"{where}: {source}" if source else where
 
 
+def caller_location() -> str:
+    """Return the `protocol_source_location` of the call that is in progress."""
+    return protocol_source_location(reversed([*traceback.walk_stack(sys._getframe(1))]))
+
+
 def is_protocol_frame(line: Line) -> bool:
-    """Return whether a frame is protocol code: a user's file, or this library's protocols, replication or faults."""
+    """Return whether a frame is protocol code: a user's file, or this library's protocols, replication or attacks."""
     file = line[0].f_code.co_filename
-    return file.startswith(_PROTOCOL_PATHS) or not file.startswith(_LIBRARY_PATHS)
+    return file.startswith(_PROTOCOL_PATHS) or not is_library_file(file)
+
+
+def is_library_file(file: str) -> bool:
+    """Return whether a file belongs to this library, to Python or to an installed package."""
+    return file.startswith(_LIBRARY_PATHS)

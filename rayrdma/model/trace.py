@@ -190,35 +190,43 @@ def remove_same(values: list[Any], value: Any) -> bool:
     return True
 
 
-def _encode_permission(value: Any) -> Any:
+def is_numpy_number(value: Any) -> bool:
+    """Return whether a value is one of NumPy's scalars, without importing NumPy."""
+    return type(value).__module__ == "numpy" and getattr(value, "ndim", None) == 0
+
+
+def plain_number(value: Any) -> Any:
+    """Convert one of NumPy's scalars for an encoder, and raise TypeError for any other value."""
+    if is_numpy_number(value):
+        return value.item()
+    raise TypeError(f"a {type(value).__name__} cannot be encoded")
+
+
+def _encode_other(value: Any) -> Any:
     if isinstance(value, Permission):
         return {name: sorted(getattr(value, name)) for name in ("read", "write", "readwrite")}
-    raise TypeError(f"a trace cannot hold {value!r}")
+    return plain_number(value)
 
 
-_encode = msgspec.json.Encoder(enc_hook=_encode_permission).encode
+encode_json = msgspec.json.Encoder(enc_hook=_encode_other).encode
 
 
 def as_json_value(value: Any) -> Any:
-    """Return ``value``, or its MessagePack encoding if JSON cannot hold it.
+    """Return a value for any JSON encoder: its JSON text, or its MessagePack encoding if JSON cannot hold it.
 
-    A Byzantine process can send anything that MessagePack decodes, such as an extension type or a key that is a tuple.
-
-    Raises:
-        TypeError: MessagePack cannot hold it either, so it did not come from a message or a register.
+    MessagePack also has extension types, and keys that are tuples.
     """
     try:
-        _encode(value)
+        return msgspec.Raw(encode_json(value))
     except TypeError:
         return {"msgpack": ENCODE(value)}
-    return value
 
 
 def _encode_event(event: Event) -> bytes:
     try:
-        return _encode(event)
+        return encode_json(event)
     except TypeError:
-        return _encode(type(event)(*map(as_json_value, msgspec.structs.astuple(event))))
+        return encode_json(type(event)(*map(as_json_value, msgspec.structs.astuple(event))))
 
 
 def encode_trace(events: list[Any]) -> bytes:

@@ -224,7 +224,7 @@ def test_a_protocol_that_never_gives_way_is_one_line_and_65(
 
 @pytest.mark.sampled
 @pytest.mark.parametrize("command", [("run",), ("explore", "--jobs", 1)], ids=str)
-@pytest.mark.parametrize("reference", ["own.py:Clocked", "own.py:Drawing", "own.py:Counting"])
+@pytest.mark.parametrize("reference", ["own.py:Clocked", "own.py:Drawing"])
 def test_a_protocol_that_does_not_go_the_same_way_twice_is_one_line_and_65(
     rayrdma: Command, command: tuple[object, ...], reference: str
 ) -> None:
@@ -233,6 +233,12 @@ def test_a_protocol_that_does_not_go_the_same_way_twice_is_one_line_and_65(
     line = finished.said()
     assert re.search(r"is not deterministic: event \d+ of seed \d+ was \{", line), line
     assert "Use process.rng and process.sleep" in line
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("command", [("run",), ("explore", "--jobs", 1), EXHAUSTIVE], ids=str)
+def test_a_protocol_that_changes_its_class_is_one_line_and_65(rayrdma: Command, command: tuple[object, ...]) -> None:
+    rayrdma.fails(65, ["changes the class attribute Counting.runs", "keep state on self"], *command, "own.py:Counting")
 
 
 def test_the_order_of_sets_is_another_one_in_each_process(rayrdma: Command) -> None:

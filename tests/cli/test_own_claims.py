@@ -131,7 +131,7 @@ def test_no_run_has_fewer_processes_than_the_protocol_needs(rayrdma: Command) ->
         ("messages = (Prepare)", "ForFour.messages is not a tuple of classes; write: messages = (Ask,)"),
         (
             "async def propose(self, value):\n        self.process.note('all', {object(): 3})",
-            "; pass only strings, numbers and tuples of them to note()",
+            "p0's note cannot be recorded: ",
         ),
         ("tolerates = lambda n, m: Failures('one')", "return rayrdma.Failures(processes=..., memories=...) with non-"),
     ],
@@ -166,8 +166,8 @@ def test_an_attack_of_ones_own(rayrdma: Command) -> None:
     assert "paxos does not tolerate Byzantine processes; remove --byzantine" in refused.errors
 
 
-def test_a_message_that_was_not_declared_is_sent_in_the_simulator(rayrdma: Command) -> None:
-    assert rayrdma("run", "tells.py:Tells,secretly=true", "--inputs", "v0,v0,v0").code == 2  # for all wait for a Word
+def test_a_message_that_was_not_declared_is_refused_in_the_simulator(rayrdma: Command) -> None:
+    rayrdma.fails(65, [" sends a Secret, which its protocol does not declare"], "run", "tells.py:Tells,secretly=true")
 
 
 @pytest.mark.slow
@@ -176,4 +176,4 @@ def test_a_message_that_was_not_declared_is_sent_nowhere_on_ray(on_ray: str, ray
     assert rayrdma("run", "tells.py:Tells", "--engine", "ray").code == 0
     refused = rayrdma("run", "tells.py:Tells,secretly=true", "--engine", "ray")
     assert refused.code == 65
-    assert " sends a Secret, which its protocol does not declare; real processes can exchange" in refused.errors
+    assert " sends a Secret, which its protocol does not declare; add it: " in refused.errors

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from rayrdma import Byzantine, Costs, Crash, Experiment, Protocol, Record, RunConfig, ScalingConfig, make_topology
+from rayrdma import Byzantine, Costs, Crash, Experiment, RunConfig, ScalingConfig, make_topology
 from rayrdma.laboratory.faults.byzantine import BEHAVIOURS
 from rayrdma.laboratory.simulator.engine import simulate
 from rayrdma.protocols import PROTOCOLS
@@ -74,21 +74,3 @@ def test_a_byzantine_process_does_not_count():
 def test_a_blocked_run_has_no_costs_until_a_decision():
     result = json.loads(run("paxos", 3, faults=[Crash(process=1), Crash(process=2)]).json())
     assert (result["costs"]["messages"], result["first_decision_costs"]) == (4, None)
-
-
-class Huge(Record, frozen=True):
-    number: int
-
-
-class SendsHugeNumbers(Protocol):
-    name = "huge"
-    messages = (Huge,)
-    needs_memories = False
-
-    async def propose(self, value):
-        self.process.send(0, Huge(2**100))
-        self.process.decide("v0")
-
-
-def test_a_message_that_only_the_simulator_can_carry_has_a_size():
-    assert run(SendsHugeNumbers, 1).costs.message_bytes == len(repr(Huge(2**100)))

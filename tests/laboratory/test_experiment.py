@@ -99,6 +99,7 @@ def test_rounds_stop_at_the_first_that_does_not_decide() -> None:
 
 def test_processes_that_wait_for_ever_are_ended_with_their_round() -> None:
     ended: list[int] = []
+    record = ended.append  # the protocol may not name a shared list
 
     class Patient(Echo):
         name = "patient"
@@ -107,7 +108,7 @@ def test_processes_that_wait_for_ever_are_ended_with_their_round() -> None:
             try:
                 await self.process.event()
             finally:
-                ended.append(self.process.id)
+                record(self.process.id)
 
     gc.disable()  # in a finalizer a Ctrl-C would be lost
     try:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections import defaultdict
 from collections.abc import Iterable
 
@@ -24,8 +23,7 @@ def check_backlog(queued: Iterable[tuple[int, object]]) -> None:
         volumes[sender] += QUEUE_ENTRY_BYTES
         if id(message) not in seen:  # receivers may share it
             seen.add(id(message))
-            with contextlib.suppress(TypeError, OverflowError):  # a message to oneself need not be encodable
-                volumes[sender] += MESSAGE_OVERHEAD_BYTES + len(ENCODE(message))
+            volumes[sender] += MESSAGE_OVERHEAD_BYTES + len(ENCODE(message))
     if (total := sum(volumes.values())) > MAX_QUEUED_BYTES:
         busiest = max(volumes, key=volumes.__getitem__)
         raise EnvironmentProblem(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import time
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from pickle import PicklingError
 from types import NoneType
 from typing import Any
@@ -16,8 +16,10 @@ from rayrdma.actors.laboratory.tracing.event_log import EventLog, Recorder
 from rayrdma.actors.laboratory.wiring import FIRST_TURN, InstanceReport
 from rayrdma.actors.process.live_process import DUE, MAX_MESSAGES_PER_STEP, LiveProcess
 from rayrdma.model.errors import ProtocolError
+from rayrdma.model.outcomes import Outcome
 from rayrdma.model.regions import Record, Value
-from rayrdma.model.trace import Crashed, Event, Paused, Resumed, snapshot
+from rayrdma.model.tasks import Completion
+from rayrdma.model.trace import Crashed, Event, Paused, Resumed
 from rayrdma.model.waits import Sleep
 
 MAX_OPERATIONS_PER_TURN = 128
@@ -65,9 +67,23 @@ class HostedProcess(LiveProcess):
         self._is_paused = is_paused
 
     def note(self, what: str, value: Any) -> None:
+        value = self._recorded_note(value)
         if self.log is not None and not self.stopped:
             self._acts += 1
-            super().note(what, snapshot(value))
+            super().note(what, value)
+
+    def write_all(self, memories: Collection[int], region: str, register: int, value: Any) -> list[Completion[Outcome]]:
+        memories = [self._party(memory, "memory", len(self.memories)) for memory in memories]
+        return super().write_all(memories, region, *self._checked_write(region, register, value))
+
+    def write_each(self, region: str, register: int, value: Any, need: int) -> Completion[Outcome]:
+        return super().write_each(region, *self._checked_write(region, register, value), need)
+
+    def _checked_write(self, region: str, register: int, value: Any) -> tuple[int, Any]:
+        """Apply the checks of `_post` to a write that may bypass it, as one call to all memories."""
+        assert self.boundary is not None
+        self._check_register(region, register)
+        return self._integer(register, "a register"), self.boundary.stored(self.id, self.regions[region], value)
 
     def _start_timer(self, sleep: Sleep, duration: float) -> None:
         self._acts += 1
@@ -78,7 +94,6 @@ class HostedProcess(LiveProcess):
         if self.stopped:  # the process has crashed earlier in this turn
             self.decided = False
         elif self.instead is None:  # as in the simulator, a Byzantine process makes no decision
-            self.decision = snapshot(self.decision)
             super()._on_decide()
             self.decided_ns = decided_ns
             self.record_spending()

@@ -32,6 +32,8 @@ from rayrdma.actors.process.live_process import MIN_POLL_INTERVAL_S, kill_this_p
 from rayrdma.actors.process.omega import HEARTBEAT_PERIOD_S
 from rayrdma.laboratory.faults.behaviour import CollusionPlan
 from rayrdma.laboratory.faults.plan import After
+from rayrdma.model.boundary import Boundary, ByzantineBoundary
+from rayrdma.model.shared_state import shared_state_of
 from rayrdma.model.signatures import Identity, Signer, Verifier
 from rayrdma.model.source_location import protocol_source_location
 from rayrdma.transports.guard import admit
@@ -81,6 +83,7 @@ class ProcessGroup:
         self._signers = {id: Signer(id) for id in ids}
         self._views = {id: OmegaView(self._count_alive) for id in ids}
         self._behaviours = scenario.byzantine()
+        self._boundary = Boundary(scenario.protocol.messages)
         self._plan = CollusionPlan(self._behaviours, str(scenario.seed))
         self._regions = {region.name: region for region in self.connections.layout.declared}
         self._detector: HostDetector | None = None
@@ -160,8 +163,9 @@ class ProcessGroup:
             settle = partial(self._settle, instance)
             try:
                 deadline = time.monotonic() + timeout
-                scheduler = self._prepare_round(instance, epoch_ns, gone)
-                scheduler.run(deadline, lambda: self._ended_instance >= instance, settle)
+                with shared_state_of(self._scenario.protocol).guard():
+                    scheduler = self._prepare_round(instance, epoch_ns, gone)
+                    scheduler.run(deadline, lambda: self._ended_instance >= instance, settle)
             finally:
                 settle()
             return [self.report(id) for id in scheduler.processes]
@@ -180,9 +184,7 @@ class ProcessGroup:
         protocol = self._scenario.protocol
         if self._wiring.is_traced:
             self._recorder = Recorder(protocol, self._regions, self._wiring.trace_limit)
-        router = Router(
-            self._ids[0], self._host_of, protocol, self._behaviours, self._channel, self._network, self._agenda
-        )
+        router = Router(self._ids[0], self._host_of, protocol, self._channel, self._network, self._agenda)
         alive = [id for id in self._ids if id not in self._faults.crashed]
         self._refused_before = {id: self.connections.refused(id) for id in alive}
         processes = {id: self._create_process(id, instance, epoch_ns, router) for id in alive}
@@ -214,7 +216,7 @@ class ProcessGroup:
         )
         if id in self._behaviours:
             process.instead = self._behaviours[id](process, scenario.protocol, self._plan)
-            process.sends = None
+        process.boundary = ByzantineBoundary(scenario.protocol.messages) if id in self._behaviours else self._boundary
         return process
 
     def report(self, id: int) -> InstanceReport:

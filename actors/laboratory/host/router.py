@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict, deque
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from heapq import heappop, heappush
 from itertools import count
 from typing import Any
@@ -15,13 +15,11 @@ from rayrdma.actors.laboratory.host.channel import HostChannel, Parcel
 from rayrdma.actors.laboratory.host.partitions import LiveNetwork
 from rayrdma.actors.laboratory.ledger import Ledger
 from rayrdma.laboratory.costs import message_size
-from rayrdma.model.errors import ProtocolError, UsageError
-from rayrdma.model.protocol import Protocol, explain_malformed, read_message
+from rayrdma.model.protocol import Protocol, read_message
 from rayrdma.model.regions import ENCODE, Record
-from rayrdma.model.trace import is_immutable
+from rayrdma.model.trace import is_immutable, snapshot
 from rayrdma.transports.links import Envelope
 
-MESSAGE_BYTES = 65_536
 MAX_RECEIVERS_PER_PARCEL = 8192
 MAX_FRAMES_PER_COLLECT = 100
 MAX_DELIVERIES_PER_COLLECT = 100_000
@@ -55,7 +53,7 @@ class Mailbox:
             return
         self.ledger.message_bytes += message_size(message)
         # The process is taking its turn, so it need not be woken.
-        self.envelopes.append(Envelope(0, to, depth, message))
+        self.envelopes.append(Envelope(0, to, depth, snapshot(message)))
         self.delivered += 1
         self._router.account(1, 0)
 
@@ -66,7 +64,6 @@ class Router:
     Args:
         host: the id of this host.
         host_of: the host of each process.
-        byzantine: the processes whose malformed messages are dropped, and are no error.
 
     Attributes:
         mailboxes: those of the local processes that still run. Messages for any other local process are discarded.
@@ -78,7 +75,6 @@ class Router:
         host: int,
         host_of: Mapping[int, int],
         protocol: type[Protocol],
-        byzantine: Container[int],
         channel: HostChannel,
         network: LiveNetwork,
         agenda: Agenda,
@@ -86,7 +82,6 @@ class Router:
         self._host = host
         self._host_of = host_of
         self._protocol = protocol
-        self._byzantine = byzantine
         self._network = network
         self._agenda = agenda
         self.channel = channel
@@ -101,22 +96,12 @@ class Router:
         self._is_receiving = False  # whether the latest `collect` has found a frame
 
     def send(self, sender: int, to: int, depth: int, message: Any) -> int:
-        """Queue a message, which leaves at the next `flush` or sooner, and return its size in bytes.
-
-        Raises:
-            ProtocolError: there is no such receiver.
-            UsageError: the encoded message is longer than `MESSAGE_BYTES`.
-        """
-        if to not in self._host_of:
-            last = len(self._host_of) - 1
-            raise ProtocolError(f"p{sender} sent a message to process {to}, but only p0 to p{last} exist")
+        """Queue a message, which leaves at the next `flush` or sooner, and return its size in bytes."""
         sent = sender, depth, ENCODE(message)
         if sent != self._open or len(self._receivers) == MAX_RECEIVERS_PER_PARCEL:
-            if (size := len(sent[2])) > MESSAGE_BYTES:
-                raise UsageError(f"a message of {size} bytes is too long; the limit is {MESSAGE_BYTES} bytes")
             self._dispatch()
             self._open = sent
-        self._receivers.append(int(to))
+        self._receivers.append(to)
         return len(sent[2])
 
     def flush(self) -> None:
@@ -174,13 +159,8 @@ class Router:
 
     def _deliver(self, parcel: Parcel) -> None:
         message: Any = read_message(self._protocol, parcel.payload)
-        if message is None and parcel.sender in self._byzantine:
+        if message is None:  # no boundary lets such a message pass, so it did not come from a process of this run
             return None
-        if message is None:  # dropping it would block a protocol that works in the simulator
-            raise ProtocolError(
-                f"p{parcel.sender} sent a message that does not match its annotations: "
-                f"{explain_malformed(self._protocol, parcel.payload)}; correct the value or the annotation"
-            )
         if len(parcel.receivers) > 1 and not is_immutable(message):
             # A receiver that modified a shared message would change what the sender has told the others.
             for receiver in filter(self.mailboxes.__contains__, parcel.receivers):

@@ -21,7 +21,7 @@ from rayrdma.model.signatures import Signatures
 from rayrdma.model.tasks import Completion
 from rayrdma.model.waits import Change, Sleep, Watch
 
-from .misfit import can_misfit, raise_if_misfit
+from .misfit import can_misfit, raise_if_failed, raise_if_misfit
 
 
 class CollusionPlan:
@@ -81,6 +81,8 @@ class Behaviour(ABC):
         self.facades: list[Facade] = []
         if can_misfit(type(self), protocol):
             process._on_error = partial(raise_if_misfit, self.name, protocol.name)  # type: ignore[method-assign]
+        elif not type(self).__module__.startswith("rayrdma."):
+            process._on_error = partial(raise_if_failed, self.name)  # type: ignore[method-assign]
 
     @abstractmethod
     async def run(self, value: Value) -> None:
@@ -173,8 +175,12 @@ class Facade(Process):
         return self.real._post(operation)
 
     def _send(self, to: int, message: Record, depth: int) -> None:
+        real = self.real
         for receiver, instead in self.outgoing(to, message):
-            self.real._send(receiver, instead, depth)
+            if real.boundary is None:  # it is another facade
+                real._send(receiver, instead, depth)
+            else:
+                real._send_across(real.boundary, receiver, instead, depth)
 
     def decide(self, value: Value, slot: int = 0, depth: int | None = None) -> None:
         self.decided, self.decision, self.slot = True, value, slot

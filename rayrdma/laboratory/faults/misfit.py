@@ -30,6 +30,23 @@ class BehaviourMisfit(UsageError):
         self.behaviour = behaviour
 
 
+class BehaviourFailed(ProtocolError):
+    """A user's behaviour has raised an exception, which says nothing about the protocol."""
+
+
+def raise_if_failed(behaviour: str, error: BaseException) -> None:
+    """Raise BehaviourFailed if an error in a Byzantine process came from the code of a user's behaviour or facade."""
+    caused = False
+    for frame, _ in traceback.walk_tb(error.__traceback__):
+        owner = type(frame.f_locals.get("self"))
+        if frame.f_code is Task.step.__code__:
+            caused = False
+        elif not frame.f_globals.get("__name__", "").startswith("rayrdma."):
+            caused |= any(base.__module__.startswith(FACADE_PACKAGE) for base in owner.__mro__)
+    if caused and not isinstance(error, BehaviourFailed):
+        raise BehaviourFailed(f"the behaviour {behaviour} raised {describe_protocol_error(error)}") from error
+
+
 def can_misfit(behaviour: type, protocol: type[Protocol]) -> bool:
     """Return whether this pairs a library behaviour with a user's protocol. In any other pair an error is a bug."""
     return behaviour.__module__.startswith(LIBRARY_PACKAGE) and not protocol.__module__.startswith("rayrdma.")

@@ -19,31 +19,29 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from functools import partial
 from heapq import heappop, heappush
 from typing import Any
 
 from rayrdma.laboratory.faults.plan import Byzantine, Crash, Fault, Restart
 from rayrdma.laboratory.inputs.event_limit import EVENT_LIMIT
+from rayrdma.model.boundary import Boundary, ByzantineBoundary, Copies
 from rayrdma.model.errors import ProtocolError
 from rayrdma.model.finishing import describe_unfinished, has_finished
 from rayrdma.model.graph import Graph
 from rayrdma.model.memory import Memory
 from rayrdma.model.operations import (
-    COMPARE_AND_SWAP,
     OPERATION_NAMES,
     READ_KINDS,
     READ_RANGE,
-    WRITE,
+    READ_REGION,
     WRITE_RANGE,
     Operation,
-    map_stored_values,
 )
 from rayrdma.model.outcomes import NAK
-from rayrdma.model.protocol import Protocol, create_protocol, read_message
-from rayrdma.model.regions import ENCODE, Record, Region, Value
+from rayrdma.model.protocol import Protocol, create_protocol
+from rayrdma.model.regions import Record, Region, Value
 from rayrdma.model.tasks import Task
-from rayrdma.model.trace import Decided, Delivered, Issued, Responded, Restarted, Sent, TookEffect, snapshot
+from rayrdma.model.trace import Decided, Delivered, Issued, Responded, Restarted, Sent, TookEffect
 from rayrdma.model.waits import Change, Sleep, Watch
 
 from .faults import FaultInjector, create_byzantine_behaviours
@@ -101,13 +99,7 @@ class Kernel(Engine):
         self.changes = -1  # The number of memory changes since a process first watched for one, or -1 until then.
         self._changed_at = [0] * memories  # for each memory, the value of `changes` at its last change
         self._watching: list[tuple[SimulatedProcess, Watch, Change]] = []
-        # A cache of the last write: its value, its region, and the value that a reader would get. The initial `self` is
-        # a sentinel that no protocol ever writes.
-        self._written: Any = self
-        self._written_to = ""
-        self._read_back: Any = None
-        # A cache of decoded Byzantine writes, by region name and bytes.
-        self._decoded_byzantine_writes: dict[tuple[str, bytes], Any] = {}
+        self._copies = Copies()  # the trace and the memories keep the originals, which no process ever holds
         self._delay, self._response_delay = schedule.delay, schedule.answer
         # Bind these methods once, for speed: three in four events use one of them.
         self._on_effect, self._on_response, self._on_delivery = self._effect, self._response, self._delivery
@@ -122,7 +114,9 @@ class Kernel(Engine):
             (ByzantineProcess if id in byzantine_ids else SimulatedProcess)(self, id, n, named, memories, seed, graph)
             for id in range(n)
         ]
+        boundary = Boundary(protocol.messages, self._copies)
         for process in self.processes:
+            process.boundary = ByzantineBoundary(protocol.messages, self._copies) if process.byzantine else boundary
             process.steps_locally = protocol.steps_locally and graph is not None
         self._protocols = [create_protocol(protocol, process) for process in self.processes]
         self._started: dict[int, Task[Any]] = {}
@@ -222,16 +216,6 @@ class Kernel(Engine):
     def issue(self, process: SimulatedProcess, operation: Operation) -> None:
         if process.crashed:
             return
-        if operation.kind is WRITE:
-            # A process usually writes one value to many memories, so encode and validate the value only once.
-            if operation.argument is not self._written or operation.region != self._written_to:
-                self._read_back = self._as_stored(process, process.regions[operation.region], operation.argument)
-                # Update the cache only now, so that a value that does not fit is never cached.
-                self._written, self._written_to = operation.argument, operation.region
-            operation.argument = self._read_back
-        elif (operation.kind is COMPARE_AND_SWAP or operation.kind is WRITE_RANGE) and not process.skips_decoding:
-            store = partial(self._as_stored, process, process.regions[operation.region])
-            operation.argument = map_stored_values(operation.kind, operation.argument, store)
         # A real process would poll the memory continuously instead of sleeping until it changes. A read that it issues
         # on waking therefore counts as already in flight, and gets a head start of one delay.
         local = not process.delays_of(operation)
@@ -270,27 +254,14 @@ class Kernel(Engine):
         if self.trace is not None:
             memory, number = operation.memory, operation.number
             self.trace.append(Responded(self.now, process.id, memory, number, response, operation.depth))
-        process._respond(operation, response)
+        process._respond(operation, self._copy_response(operation, response) if self._copies else response)
 
-    def _as_stored(self, process: SimulatedProcess, region: Region, value: Any) -> Any:
-        """Check that a value fits its register, as a real transport does, and return what a reader will get.
-
-        A Byzantine value is decoded again, so that readers never see one that no correct process could have written.
-        """
-        data = region.encode(value)
-        if not process.byzantine:
-            return value
-        written = region.name, data
-        if written not in self._decoded_byzantine_writes:
-            self._decoded_byzantine_writes[written] = region.value_of(data)
-        return self._decoded_byzantine_writes[written]
+    def _copy_response(self, operation: Operation, response: Any) -> Any:
+        if response is not NAK and (operation.kind is READ_RANGE or operation.kind is READ_REGION):
+            return tuple(map(self._copies.of, response))
+        return self._copies.of(response)
 
     def send(self, process: SimulatedProcess, to: int, message: Record, depth: int) -> None:
-        if process.byzantine:  # Drop a message that does not parse, as a process on Ray would.
-            read = read_message(self.protocol, ENCODE(message))
-            if read is None:
-                return
-            message = read
         if self.trace is not None:
             self.trace.append(Sent(self.now, process.id, to, message))
         self._sequence += 1
@@ -313,7 +284,7 @@ class Kernel(Engine):
         self.at(self.now + duration, DELIVERY, self._timer, (process, sleep, process.current.depth))
 
     def decided(self, process: SimulatedProcess) -> None:
-        decided = Decided(self.now, process.id, snapshot(process.decision), process.decision_depth, process.slot)
+        decided = Decided(self.now, process.id, process.decision, process.decision_depth, process.slot)
         earlier = [one for one in self.decisions if one.process == process.id] if process.restarts else ()
         if any((one.value, one.slot) == (decided.value, decided.slot) for one in earlier):
             return  # the process made the same decision before it restarted
@@ -446,7 +417,7 @@ class Kernel(Engine):
         if self.trace is not None:
             depth = operation.depth + process.delays_of(operation)
             self.trace.append(Responded(self.now, process.id, operation.memory, operation.number, response, depth))
-        process._respond(operation, response)
+        process._respond(operation, self._copy_response(operation, response) if self._copies else response)
         ready = process.ready
         while ready:
             ready.popleft().step()
@@ -461,7 +432,7 @@ class Kernel(Engine):
             return
         if self.trace is not None:
             self.trace.append(Delivered(self.now, to, sender, message))
-        process._deliver(sender, message, depth)
+        process._deliver(sender, self._copies.of(message) if self._copies else message, depth)
         ready = process.ready
         while ready:
             ready.popleft().step()

@@ -8,13 +8,12 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from rayrdma.laboratory.faults.plan import After, Crash, Restart
-from rayrdma.model.errors import ProtocolError
 from rayrdma.model.graph import Graph
 from rayrdma.model.operations import Operation
 from rayrdma.model.process import Process
 from rayrdma.model.regions import Record, Region
 from rayrdma.model.signatures import Signatures
-from rayrdma.model.trace import Noted, Refused, snapshot
+from rayrdma.model.trace import Noted, Refused
 from rayrdma.model.waits import Change, Sleep, Watch
 
 from .keys import identities
@@ -60,8 +59,6 @@ class SimulatedProcess(Process):
     """A process whose operations are events of a kernel."""
 
     byzantine = False
-    skips_decoding = False
-    """Whether the values of its swaps and range writes reach readers as they are, as in replay files up to 0.4.0."""
 
     def __init__(
         self,
@@ -102,8 +99,6 @@ class SimulatedProcess(Process):
         self._kernel.issue(self, operation)
 
     def _send(self, to: int, message: Record, depth: int) -> None:
-        if not 0 <= to < self.n:
-            raise ProtocolError(f"p{self.id} sent a message to process {to}, but only p0 to p{self.n - 1} exist")
         if not self.crashed:
             self._kernel.send(self, to, message, depth)
 
@@ -117,8 +112,9 @@ class SimulatedProcess(Process):
         self._kernel.await_change(self, watch, change)
 
     def note(self, what: str, value: Any) -> None:
+        value = self._recorded_note(value)
         if self._kernel.trace is not None:
-            self._kernel.trace.append(Noted(self._kernel.now, self.id, what, snapshot(value)))
+            self._kernel.trace.append(Noted(self._kernel.now, self.id, what, value))
 
     def refuse(self, liar: int, why: str) -> None:
         if self._kernel.trace is not None:

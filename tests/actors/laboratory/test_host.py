@@ -24,7 +24,6 @@ from rayrdma import (
     Record,
     Region,
     Restart,
-    UsageError,
     everyone,
 )
 from rayrdma.actors.laboratory.host import backlog, channel, hosted_process, router
@@ -132,7 +131,7 @@ def test_a_full_link_slows_only_its_sender_and_drops_nothing(monkeypatch, is_los
     with hosts_of(scenario_of(stream), *HALVES) as (first, second), ThreadPoolExecutor() as threads:
         sending = threads.submit(first.run_round, 1, 30, 0)
         wait_for(lambda: (status := first.status(1, (), 4)) and status.settled == {1}, "the sender's neighbour")
-        assert first._channel.unsent_bytes[0, 2] <= channel.MAX_UNSENT_BYTES + router.MESSAGE_BYTES
+        assert first._channel.unsent_bytes[0, 2] <= channel.MAX_UNSENT_BYTES + 61_000
         if is_lost:
             first.status(1, [2], 2)
         else:
@@ -264,9 +263,9 @@ def test_a_flood_starves_nobody():
     ("to", "size", "error", "text"),
     [
         (1, 60_000, EnvironmentProblem, "queue is full .* p0 has sent 100%"),
-        (1, 70_000, UsageError, "too long; the limit is 65536 bytes"),
-        (4, 1, ProtocolError, "only p0 to p3 exist"),
-        (-1, 1, ProtocolError, "only p0 to p3 exist"),
+        (1, 20 << 20, ProtocolError, "the limit is 16 MiB"),
+        (4, 1, ProtocolError, "the run has p0 to p3"),
+        (-1, 1, ProtocolError, "the run has p0 to p3"),
     ],
 )
 def test_a_sender_is_named_for_what_cannot_be_delivered(small_queue, to, size, error, text):

@@ -154,5 +154,5 @@ def test_a_message_that_contradicts_its_annotation_is_named():
             self.process.send((self.process.id + 1) % 3, Number(value))
             await self.process.receive(Number)
 
-    with pytest.raises(ProtocolError, match="does not match its annotations: Expected `int`, got `str`"):
+    with pytest.raises(ProtocolError, match="cannot send this Number: Expected `int`, got `str`"):
         Experiment(Sloppy, scaling=ScalingConfig(processes_per_actor=3), run=RunConfig("ray")).run()

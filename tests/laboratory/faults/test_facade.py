@@ -24,6 +24,7 @@ STORES: dict[str, Callable[[Any], Any]] = {
 def attack(act: Callable[[Any], Any], writes: Callable[[int, Any], Any], *faults: Crash) -> tuple[str, list[Any]]:
     """Let p1 await ``act`` behind a facade. Return the registers that p2 then reads, and the results of ``act``."""
     results = []
+    record = results.append  # the protocol may not name a shared list
 
     class Copy(Protocol):
         name = "copy"
@@ -34,7 +35,7 @@ def attack(act: Callable[[Any], Any], writes: Callable[[int, Any], Any], *faults
 
         async def propose(self, value):
             if self.process.id == 1:
-                results.append(await act(self.process))
+                record(await act(self.process))
             await self.process.sleep(50)
             self.process.decide("".join(cell or "-" for cell in await self.process.read_region(0, "cells")))
 

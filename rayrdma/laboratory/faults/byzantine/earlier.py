@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Any
 
 from rayrdma.laboratory.faults.behaviour import Behaviour, Facade
+from rayrdma.model.boundary import ByzantineBoundary
 from rayrdma.model.operations import WRITE, Operation
 from rayrdma.model.process import Process
 from rayrdma.model.regions import Value
@@ -38,7 +39,8 @@ class _EarlierBehaviour(Behaviour):
     def act(self, facade: Facade, value: Value) -> None:
         # Each behaviour creates facades of its own class, so the earlier methods can be mixed in only now.
         facade.__class__ = type(type(facade).__name__, (_EarlierFacade, type(facade)), {})
-        vars(self.process)["skips_decoding"] = True
+        if isinstance(boundary := self.process.boundary, ByzantineBoundary):
+            boundary.skips_decoding = True
         super().act(facade, value)
 
 

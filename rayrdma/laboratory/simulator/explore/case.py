@@ -6,7 +6,7 @@ that names a leader to each process. It may be wrong until it *stabilises*.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
 from functools import partial
@@ -14,8 +14,15 @@ from functools import partial
 from rayrdma.laboratory.checks.goals import goals_met
 from rayrdma.laboratory.checks.observation import Observation, Violation
 from rayrdma.laboratory.checks.outcome import blocked, describe_blocked, must_terminate
-from rayrdma.laboratory.checks.registry import CheckFailed, check, declared_checks, has_invariants
-from rayrdma.laboratory.faults.misfit import BehaviourMisfit
+from rayrdma.laboratory.checks.registry import (
+    Checked,
+    CheckFailed,
+    declared_checks,
+    has_invariants,
+    name_of,
+    run_checks,
+)
+from rayrdma.laboratory.faults.misfit import BehaviourFailed, BehaviourMisfit
 from rayrdma.laboratory.faults.plan import Crash, Fault, LostCompletion
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.laboratory.log_harness.replicated_log import ReplicatedLog
@@ -26,8 +33,9 @@ from rayrdma.laboratory.simulator.schedule import OmegaOutput, Schedule
 from rayrdma.laboratory.simulator.stepper import Chooser, ReplayChoices, ScriptedOmega, Stepper, choose_first
 from rayrdma.laboratory.simulator.watchdog import Watchdog
 from rayrdma.model.consensus import CONSENSUS
-from rayrdma.model.errors import ProtocolError, ValueTooLarge
+from rayrdma.model.errors import ProtocolError, RayrdmaError, ValueTooLarge
 from rayrdma.model.protocol import Protocol, tolerated_failures
+from rayrdma.model.shared_state import SharesState, shared_state_of
 from rayrdma.model.trace import Event, encode_trace
 
 MAX_CASE_EVENTS = 20_000
@@ -100,30 +108,35 @@ class Case:
             short: whether the run may stop as soon as every correct process has decided.
         """
         schedule = by or ScriptedOmega(self.leaderships, self.stabilises)
+        shared_state = shared_state_of(self.scenario.protocol)  # recorded before the protocol's constructor runs
         stepper = create_kernel(_ShortRunStepper if short else Stepper, self.scenario, schedule, trace=trace)
         if isinstance(choose, TraceAwareChooser):
             choose.trace = stepper.trace if stepper.trace is not None else ()
         observation, goals, misfit, failure = None, set[str](), None, None
+        unchecked: dict[str, str] = {}
         try:
-            with Watchdog(), closing(stepper):
+            with shared_state.guard(), Watchdog(), closing(stepper):
                 stepper.run_with_chooser(choose, self.events)
                 observation = observe(stepper)
                 goals = goals_met(observation)
-                wrong = self._find_violations(stepper, observation)
+                checked = run_checks(observation, model=self.scenario.seed % SEEDS_PER_MODEL_CHECK == 0)
+                wrong = self._find_violations(stepper, observation, checked)
+                unchecked = {name_of(each.check): each.not_run for each in checked if each.is_required and each.not_run}
         except BehaviourMisfit as error:
             wrong, misfit = [], error
         except (ProtocolError, ValueTooLarge) as error:
-            if isinstance(error, CheckFailed) and declared_checks(self.scenario.protocol):
+            is_own_check = isinstance(error, CheckFailed) and declared_checks(self.scenario.protocol)
+            if is_own_check or isinstance(error, BehaviourFailed | SharesState):
                 failure = error
-            wrong = [Violation(PROTOCOL_ERROR_CHECK, str(error))]
+            observation, wrong = None, [Violation(PROTOCOL_ERROR_CHECK, str(error))]
         ended = observation is not None and (round_is_over(stepper) or (short and stepper.all_finished()))
         choices, has_struck = tuple(stepper.choices), partial(fault_had_effect, kernel=stepper)
         return CaseResult(
-            choices, stepper.numbers, observation, tuple(wrong), goals, ended, misfit, failure, has_struck
+            choices, stepper.numbers, observation, tuple(wrong), goals, ended, misfit, failure, unchecked, has_struck
         )
 
-    def _find_violations(self, stepper: Stepper, observation: Observation) -> list[Violation]:
-        wrong = check(observation, model=self.scenario.seed % SEEDS_PER_MODEL_CHECK == 0)
+    def _find_violations(self, stepper: Stepper, observation: Observation, checked: list[Checked]) -> list[Violation]:
+        wrong = [each.violation for each in checked if each.violation is not None]
         protocol = self.scenario.protocol
         # The clients of a built-in log make a fixed number of requests, for which the limit of events is ample.
         if not wrong and issubclass(protocol, ReplicatedLog) and not stepper.quiescent:
@@ -176,7 +189,9 @@ class CaseResult:
         goals: the names of the coverage goals that the run met.
         ended: whether the run finished: no event was left, or all have decided in a short run or one that goes on.
         misfit: the error that aborted the run if a built-in Byzantine behaviour does not fit the protocol.
-        failure: the error of a user's check, which ``wrong`` also lists. A search raises it.
+        failure: an error that is no finding, such as that of a user's check. ``wrong`` lists it too, and a search
+            raises it.
+        unchecked: the checks that the verdict depends on and that could not run, each with the reason.
         has_struck: returns whether one of the scenario's faults affected the run.
     """
 
@@ -187,7 +202,8 @@ class CaseResult:
     goals: set[str]
     ended: bool
     misfit: BehaviourMisfit | None = None
-    failure: CheckFailed | None = None
+    failure: RayrdmaError | None = None
+    unchecked: Mapping[str, str] = field(default_factory=dict)
     has_struck: Callable[[Fault], bool] = field(default=lambda fault: False, compare=False, repr=False)
 
     @property

@@ -11,7 +11,6 @@ from hypothesis import strategies as st
 
 from rayrdma.laboratory.faults.behaviour import Behaviour
 from rayrdma.laboratory.faults.plan import Byzantine
-from rayrdma.model.errors import ProtocolError
 from rayrdma.model.regions import Record, Value
 from rayrdma.model.signatures import Signed
 from rayrdma.protocols.automaton import EVERYBODY, Elapsed, Input, Led, Received
@@ -153,16 +152,8 @@ class Deep(Behaviour):
 
 
 def test_deep_nests_break_nobody() -> None:
-    """What could be decoded, but not encoded again a little deeper in the stack, counts as never written."""
-    ran = 0
-    for levels in range(600, 1000, 8):
+    """A value is either passed on by the correct processes, or counts as never written."""
+    for levels in (*range(84, 104), 200, 700):
         Deep.levels = levels
-        try:
-            outcome = attack(RobustBackupPaxos, 3, 3, 0, [Byzantine(0, Deep)], trace=False)
-        except ProtocolError as error:
-            if not str(error).startswith("p0's protocol"):
-                raise
-            continue  # the attacker could not even say it
+        outcome = attack(RobustBackupPaxos, 3, 3, 0, [Byzantine(0, Deep)], trace=False)
         assert all_decided(outcome), outcome
-        ran += 1
-    assert 12 < ran < 50

@@ -38,11 +38,16 @@ class OwnViewChange(Record, frozen=True):
     change: Signed[OwnChange]
 
 
+class OwnProposal(Proposal, frozen=True):
+    changes: tuple[Signed[OwnChange], ...]
+
+
 class OwnChanges(PBFT):
     """A correct PBFT with view-change records of its own."""
 
     name = "own-changes"
-    messages = (Proposal, Vote, OwnViewChange, Decided)
+    messages = (OwnProposal, Vote, OwnViewChange, Decided)
+    proposal_type = OwnProposal
     change_type = OwnViewChange
 
     def view_change(self, view):

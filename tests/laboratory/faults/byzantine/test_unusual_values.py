@@ -19,9 +19,9 @@ NOT_JSON = {
     "null key": {None: 1},
 }
 NESTED = {
-    "lists": functools.reduce(lambda inner, _: [inner], range(700), 0),
-    "maps": functools.reduce(lambda inner, _: {0: inner}, range(700), 0),
-    "key": {functools.reduce(lambda inner, _: (inner,), range(700), 0): 0},
+    "lists": functools.reduce(lambda inner, _: [inner], range(90), 0),
+    "maps": functools.reduce(lambda inner, _: {0: inner}, range(90), 0),
+    "key": {functools.reduce(lambda inner, _: (inner,), range(90), 0): 0},
 }
 
 
@@ -52,6 +52,11 @@ def test_a_value_that_json_cannot_hold_is_written_as_messagepack(protocol, kind,
 def test_a_deeply_nested_value_is_decided(kind, tmp_path):
     result = run("pbft", NESTED[kind], tmp_path)
     assert (result.verdict, result.decisions["p1"]) == ("decided", NESTED[kind])
+
+
+def test_a_value_that_is_nested_beyond_the_limit_is_malformed(tmp_path):
+    result = run("pbft", functools.reduce(lambda inner, _: [inner], range(150), 0), tmp_path)
+    assert (result.verdict, result.decisions["p1"]) == ("decided", "v1")
 
 
 def test_a_snapshot_keeps_shared_parts_and_cycles_but_shares_nothing_with_the_value():

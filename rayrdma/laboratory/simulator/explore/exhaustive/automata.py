@@ -13,6 +13,7 @@ from typing import Any, Generic, TypeVar
 from rayrdma.laboratory.faults.behaviour import CollusionPlan
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.laboratory.simulator.watchdog import runs_protocol_steps
+from rayrdma.model.equality import value_key
 from rayrdma.model.errors import ProtocolError
 from rayrdma.model.memory import Memory
 from rayrdma.model.operations import READ_KINDS, Kind
@@ -52,14 +53,12 @@ class InternTable(Generic[T]):
 
 def key_of(value: Any) -> Hashable:
     """Return a hashable key that is equal only for values that a protocol cannot distinguish."""
-    if isinstance(value, Hashable) and not isinstance(value, tuple):
-        try:
-            return type(value), ENCODE(value)
-        except TypeError:
-            return type(value), value
     if isinstance(value, tuple):
         return tuple(map(key_of, value))
-    return type(value), ENCODE(value)
+    try:
+        return type(value), ENCODE(value)
+    except (TypeError, OverflowError):
+        return type(value), value_key(value)
 
 
 @dataclass(frozen=True)

@@ -56,6 +56,7 @@ IGNORED_ATTRIBUTES = {
     "regions",
     "graph",
     "looks",
+    "boundary",
 }
 """Attributes of the library's classes that fingerprints omit: they do not affect behaviour, or are constant."""
 POINTER_BYTES = struct.calcsize("P")

@@ -12,10 +12,10 @@ from typing import Any
 
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.laboratory.simulator.keys import identities
-from rayrdma.model.operations import Operation, map_stored_values
+from rayrdma.model.boundary import Boundary, ByzantineBoundary
+from rayrdma.model.operations import Operation
 from rayrdma.model.process import Process
-from rayrdma.model.protocol import read_message
-from rayrdma.model.regions import ENCODE, Record, Region
+from rayrdma.model.regions import Record, Region
 from rayrdma.model.signatures import Signatures
 from rayrdma.model.tasks import Completion
 from rayrdma.model.trace import snapshot
@@ -33,8 +33,6 @@ class LocalProcess(Process):
     """A process that buffers its operations and messages for the caller to collect.
 
     Attributes:
-        byzantine: whether the process is Byzantine. If so, its writes and messages are encoded and decoded again, as a
-            receiver would see them.
         omega: the leader that Omega names to this process: process 0, until this process is elected.
         named: whether the process is the initial leader and has not called `elected` yet. That first call returns
             at once.
@@ -45,7 +43,7 @@ class LocalProcess(Process):
 
     def __init__(self, scenario: Scenario, id: int, regions: Mapping[str, Region], byzantine: bool) -> None:
         super().__init__(id, scenario.n, regions, scenario.memories, seed_of(scenario), scenario.graph)
-        self.protocol = scenario.protocol
+        self.boundary = (ByzantineBoundary if byzantine else Boundary)(scenario.protocol.messages)
         self.byzantine = byzantine
         self.omega = FIRST_LEADER
         self.named = id == FIRST_LEADER
@@ -66,11 +64,11 @@ class LocalProcess(Process):
         operation = self._outstanding[memory]
         if operation is None:
             raise LookupError(memory)
-        self._respond(operation, response)
+        self._respond(operation, snapshot(response))
         self.run_ready()
 
     def deliver(self, sender: int, message: Record) -> None:
-        self._deliver(sender, message, 0)
+        self._deliver(sender, snapshot(message), 0)
         self.run_ready()
 
     def elect(self) -> None:
@@ -142,19 +140,10 @@ class LocalProcess(Process):
         return self.omega
 
     def _issue(self, operation: Operation) -> None:
-        region = self.regions[operation.region]
-
-        def as_stored(value: Any) -> Any:
-            data = region.encode(value)
-            return region.value_of(data) if self.byzantine else value
-
-        operation.argument = map_stored_values(operation.kind, operation.argument, as_stored)
         self.issued.append(operation)
 
     def _send(self, to: int, message: Record, depth: int) -> None:
-        read = read_message(self.protocol, ENCODE(message)) if self.byzantine else message
-        if read is not None:
-            self.sent.append((to, read))
+        self.sent.append((to, message))
 
     def _start_timer(self, sleep: Sleep, duration: float) -> None:
         self._sleeps.append(sleep)
@@ -167,7 +156,7 @@ class LocalProcess(Process):
 
     def note(self, what: str, value: Any) -> None:
         if not self.byzantine:
-            self.notes.append((what, snapshot(value)))
+            self.notes.append((what, self._recorded_note(value)))
 
     def refuse(self, liar: int, why: str) -> None:
         pass

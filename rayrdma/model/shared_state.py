@@ -1,0 +1,227 @@
+"""Refuses a protocol whose processes share a Python variable, such as a dict in the class body.
+
+The processes of one interpreter would communicate through it, and those on different nodes would not. The guard
+records every variable that the protocol's own code can name, and all containers in them, and compares them after a run.
+"""
+
+from __future__ import annotations
+
+import sys
+from array import array
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from dataclasses import is_dataclass
+from enum import Enum
+from functools import cached_property, lru_cache, partial
+from itertools import count
+from operator import is_
+from types import CellType, CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
+from typing import Any, NamedTuple
+
+import msgspec
+
+from .errors import ProtocolError
+from .source_location import is_library_file
+
+_MISSING = object()
+_ATOMS = frozenset((type(None), bool, int, float, str, bytes))
+
+
+class SharesState(ProtocolError):
+    """A protocol has changed a variable that its processes share, so no run of it shows anything."""
+
+
+class _Watched(NamedTuple):
+    """Something that can change. ``undo`` restores it and returns its name, or None if the change is Python's own."""
+
+    is_unchanged: Callable[[], bool]
+    undo: Callable[[], str | None]
+
+
+class SharedState:
+    """A record of the variables that the processes of a protocol could share."""
+
+    def __init__(self, protocol: type) -> None:
+        self._protocol = protocol
+        self._packages = {base.__module__.partition(".")[0] for base in protocol.__mro__}
+        self._packages -= {"rayrdma", *sys.stdlib_module_names} - {"__main__"}
+        self._watched: list[_Watched] = []
+        self._pending: deque[tuple[str, Any]] = deque((base.__name__, base) for base in protocol.__mro__)
+        self._names: dict[int, tuple[str, dict[str, Any], set[str]]] = {}  # the globals that code names, by module
+        seen = {}
+        while self._pending:
+            name, value = self._pending.popleft()
+            if id(value) not in seen:
+                seen[id(value)] = value  # keeps it alive, so that its id is not reused
+                self._visit(name, value)
+        for label, namespace, names in self._names.values():
+            self._watch_namespace(label, namespace, namespace.__setitem__, namespace.__delitem__, [*names])
+
+    @property
+    def is_unchanged(self) -> bool:
+        """Whether all variables are as they were recorded."""
+        return all(each.is_unchanged() for each in self._watched)
+
+    @contextmanager
+    def guard(self) -> Iterator[None]:
+        """Raise SharesState if the block changes a variable. That replaces its own error, which may be a result."""
+        try:
+            yield
+        except Exception:
+            self._check()
+            raise
+        self._check()
+
+    def _check(self) -> None:
+        # Undo the changes. Otherwise the next run could write the same values again, and seem to change nothing.
+        if names := [name for each in self._watched if not each.is_unchanged() and (name := each.undo())]:
+            raise SharesState(
+                f"{getattr(self._protocol, 'name', '')} changes {names[0]}, which its processes would share; "
+                "keep state on self, or record it with process.note"
+            )
+
+    def _is_own(self, module: str) -> bool:
+        if module.partition(".")[0] in self._packages:
+            return True
+        file = getattr(sys.modules.get(module), "__file__", None)
+        # An actor has no module for code that was sent to it by value.
+        return not is_library_file(file) if file else module not in sys.modules and not module.startswith("rayrdma.")
+
+    def _visit(self, name: str, value: Any) -> None:
+        if isinstance(value, FunctionType):
+            self._visit_function(value)
+        elif isinstance(value, classmethod | staticmethod | MethodType):
+            self._add(name, value.__func__, getattr(value, "__self__", None))
+        elif isinstance(value, property | cached_property | partial):
+            self._add(name, *(getattr(value, part, None) for part in ("fget", "fset", "func", "args")))
+        elif isinstance(value, type):
+            if self._is_own(value.__module__) and not issubclass(value, Enum):
+                self._add(name, *value.__bases__)
+                self._visit_attributes(value, f"the class attribute {value.__name__}.{{}}")
+        elif isinstance(value, ModuleType):
+            return  # `_visit_function` knows which of its variables are used
+        elif isinstance(value, dict | list | set | deque):
+            self._visit_container(name, value)
+        elif isinstance(value, tuple | frozenset):
+            self._add(name, *value)
+        elif isinstance(value, msgspec.Struct):
+            self._add(name, *msgspec.structs.astuple(value))
+        elif isinstance(value, bytearray | array | count) or type(value).__name__ == "ndarray":
+            read = partial(repr, value) if isinstance(value, count) else lambda: memoryview(value).tobytes()
+            with suppress(ValueError):  # NumPy offers no view of some types
+                before = read()
+                self._watched.append(_Watched(lambda: read() == before, lambda: name))
+        elif self._is_own(type(value).__module__) or is_dataclass(value) or isinstance(value, SimpleNamespace):
+            self._add(name, type(value))
+            if hasattr(value, "__dict__") and not type(value).__module__.startswith("rayrdma."):
+                self._visit_attributes(value, name.replace("{", "{{").replace("}", "}}"))
+
+    def _add(self, name: str, *values: Any) -> None:
+        self._pending.extend((name, value) for value in values if type(value) not in _ATOMS)
+
+    def _visit_function(self, function: FunctionType) -> None:
+        code = function.__code__
+        self._add(function.__name__, getattr(function, "__wrapped__", None))
+        if not self._is_own(function.__globals__.get("__name__", "")):
+            return
+        defaults = *(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()
+        self._add(f"a default argument of {function.__qualname__}", *defaults)
+        for variable, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
+            self._visit_cell(f"the variable {variable}", cell)
+        names = {*_names_in(code)}
+        modules = [each for each in map(function.__globals__.get, names) if isinstance(each, ModuleType)]
+        for namespace in function.__globals__, *(vars(each) for each in modules if self._is_own(each.__name__)):
+            self._names.setdefault(id(namespace), ("the global {}", namespace, set()))[2].update(names)
+            for name in sorted(names & namespace.keys()):
+                self._add(f"the global {name}", namespace[name])
+
+    def _visit_cell(self, name: str, cell: CellType) -> None:
+        with suppress(ValueError):  # the variable has no value
+            before = cell.cell_contents
+
+            def undo() -> str:
+                cell.cell_contents = before
+                return name
+
+            self._watched.append(_Watched(lambda: cell.cell_contents is before, undo))
+            self._add(name, before)
+
+    def _visit_attributes(self, owner: Any, label: str) -> None:
+        self._watch_namespace(label, vars(owner), partial(setattr, owner), partial(delattr, owner), None)
+        for name, value in vars(owner).items():
+            # Checks run after the processes. Python keeps its own records under the other names.
+            if name not in ("checks", "problem") and (not _is_special(name) or isinstance(value, FunctionType)):
+                self._add(label.format(name), value)
+
+    def _watch_namespace(
+        self,
+        label: str,
+        namespace: Mapping[str, Any],
+        assign: Callable[[str, Any], None],
+        delete: Callable[[str], None],
+        names: list[str] | None,
+    ) -> None:
+        """Watch which objects the given names, or else all names, are bound to."""
+        before = dict(namespace)
+
+        def values() -> list[Any]:
+            return [*namespace.values()] if names is None else [*map(namespace.get, names)]
+
+        def undo() -> str | None:
+            watched = sorted(name for name in names or {*before, *namespace} if not _is_special(name))
+            changed = [name for name in watched if namespace.get(name, _MISSING) is not before.get(name, _MISSING)]
+            for name in changed:
+                assign(name, before[name]) if name in before else delete(name)
+            return label.format(changed[0]) if changed else None
+
+        self._watched.append(_Watched(partial(_holds_same, values, values()), undo))
+
+    def _visit_container(self, name: str, container: Any) -> None:
+        before = dict(container) if isinstance(container, dict) else [*container]
+
+        def items() -> list[Any]:
+            return [*container, *container.values()] if isinstance(container, dict) else [*container]
+
+        def undo() -> str | None:
+            if isinstance(container, set) and container == {*before}:  # only its order differs
+                return None
+            container.clear()
+            if isinstance(container, dict):
+                for key in before:
+                    container[key] = before[key]
+            else:
+                (container.update if isinstance(container, set) else container.extend)(before)
+            return name
+
+        self._watched.append(_Watched(partial(_holds_same, items, items()), undo))
+        self._add(name, *items())
+
+
+def _holds_same(read: Callable[[], list[Any]], before: list[Any]) -> bool:
+    now = read()
+    return len(now) == len(before) and all(map(is_, now, before))
+
+
+def _is_special(name: str) -> bool:
+    return name.startswith("__") and name.endswith("__")
+
+
+def _names_in(code: CodeType) -> Iterator[str]:
+    yield from code.co_names
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from _names_in(constant)
+
+
+@lru_cache(maxsize=16)
+def _latest_record(protocol: type) -> list[SharedState]:
+    return [SharedState(protocol)]
+
+
+def shared_state_of(protocol: type) -> SharedState:
+    """Return a current record. A search asks before every run, so the previous record is kept while it is true."""
+    latest = _latest_record(protocol)
+    if not latest[0].is_unchanged:
+        latest[0] = SharedState(protocol)
+    return latest[0]

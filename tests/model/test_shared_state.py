@@ -1,0 +1,93 @@
+"""A protocol whose processes share a Python variable is refused by name."""
+
+import functools
+import itertools
+import logging
+
+import numpy as np
+import pytest
+
+from rayrdma import Experiment, Protocol, explore
+from rayrdma.model.errors import ProtocolError
+
+SEEN = {"inner": []}
+TOTAL = 0
+TABLE = {"v0": [1, 2]}
+LOG = logging.getLogger(__name__)
+
+
+class Helper:
+    made = 0
+
+    def __init__(self):
+        self.items = set()
+
+
+def count_globally():
+    global TOTAL
+    TOTAL += 1
+
+
+def remember(value, seen=[]):  # noqa: B006
+    seen.append(value)
+
+
+@functools.cache
+def lookup(value):
+    return TABLE.get(value)
+
+
+class Base(Protocol):
+    name = "mine"
+    needs_memories = elects = False
+    heard = {}  # noqa: RUF012
+    helper = Helper()
+    ballots = itertools.count()
+    votes = np.zeros(3)
+
+    async def propose(self, value):
+        self.act(value)
+        self.process.decide("v0")
+
+
+SHARING = {
+    "the class attribute Base.heard": lambda self, value: self.heard.update({self.process.id: value}),
+    "the class attribute Base.helper": lambda self, value: self.helper.items.add(value),
+    "the class attribute Base.ballots": lambda self, value: next(self.ballots),
+    "the class attribute Base.votes": lambda self, value: np.add.at(self.votes, 0, 1),
+    "the class attribute Mine.leader": lambda self, value: setattr(type(self), "leader", value),
+    "the class attribute Helper.made": lambda self, value: setattr(Helper, "made", Helper.made + 1),
+    "the global SEEN": lambda self, value: SEEN["inner"].append(value),
+    "the global TOTAL": lambda self, value: count_globally(),
+    "a default argument of remember": lambda self, value: remember(value),
+}
+
+
+@pytest.mark.parametrize("name", SHARING)
+def test_a_shared_variable_is_refused_by_name_every_time(name):
+    mine = type("Mine", (Base,), {"act": SHARING[name], "__module__": __name__})
+    for start in (Experiment(mine).run, functools.partial(explore, mine, 5), Experiment(mine).run):
+        with pytest.raises(ProtocolError, match=f"mine changes {name}, which its processes would share"):
+            start()
+
+
+def test_a_variable_of_an_enclosing_function_is_refused():
+    heard = []
+
+    class Mine(Base):
+        def act(self, value):
+            heard.append(value)
+
+    with pytest.raises(ProtocolError, match="changes the variable heard"):
+        Experiment(Mine).run()
+
+
+def test_constants_caches_and_loggers_are_allowed_and_may_change_between_runs():
+    class Mine(Base):
+        def act(self, value):
+            self.heard = {value: lookup(value), "copy": TABLE["v0"][:]}
+            LOG.debug("proposes %s", value)
+
+    assert Experiment(Mine).run().verdict == "decided"
+    TABLE["v0"].append(3)
+    assert explore(Mine, 20).verdict == "done"
