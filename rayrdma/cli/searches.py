@@ -119,7 +119,7 @@ def explore(
                     format_exhaustive_progress(so_far, seconds), so_far.states, so_far.states
                 ),
             )
-        print_command_result(explored, as_json, show_exhaustion)
+        print_command_result(exploration.with_json_results(explored) if as_json else explored, as_json, show_exhaustion)
         return explored.exit_code
     warn_unused(engine, {"--address": address})
     with progress_reporter(lines=False) as report:
@@ -148,7 +148,7 @@ def explore(
                 else _print_violation(wrong, "continuing the search" if go_on else "searching for a smaller run")
             ),
         )
-    print_command_result(found, as_json, show_exploration)
+    print_command_result(exploration.with_json_results(found) if as_json else found, as_json, show_exploration)
     return found.exit_code
 
 

@@ -144,6 +144,6 @@ def test_every_schedule(rayrdma: Command, broken: Path) -> None:
 
 def test_an_exhaustive_search_may_not_finish(rayrdma: Command) -> None:
     found = rayrdma("explore", "protected-memory-paxos", "--strategy", "exhaustive", "--processes", 3, "--budget", 100)
-    assert found.code == 0
-    assert found.output.splitlines()[0] == "protected-memory-paxos  nothing wrong so far"
+    assert found.code == 2
+    assert found.output.splitlines()[0] == "protected-memory-paxos  unknown"
     assert "not finished" in found.output

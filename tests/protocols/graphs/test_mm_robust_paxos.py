@@ -121,11 +121,13 @@ def test_a_crashed_memory_does_not_hide_the_note_about_a_restart():
 
 def test_a_search_says_which_of_the_selected_faults_it_does_not_inject():
     found = explore(NAME, faults=["memory-crash", "crash"], budget=1)
-    (line,) = found.skipped
-    assert line.startswith(f"no schedule has a memory-crash fault, because {NAME} tolerates none in this system")
-    (line,) = explore("pbft", byzantine=["silent"], processes=3, budget=1).skipped
+    assert found.exit_code == 2
+    assert found.untested[0].startswith(
+        f"no schedule has a memory-crash fault, because {NAME} tolerates none in this system"
+    )
+    (line,) = explore("pbft", byzantine=["silent"], processes=3, budget=1).untested
     assert line.startswith("no schedule has a byzantine fault")
-    assert not explore(NAME, budget=1).skipped
+    assert not explore(NAME, budget=1).untested
 
 
 def test_a_search_refuses_an_attack_that_names_its_process():

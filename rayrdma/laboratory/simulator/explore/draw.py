@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from rayrdma.laboratory.faults.behaviour import Behaviour
@@ -151,15 +151,33 @@ class Draw:
         choose: the chooser that picks each next event. It is stateful, so a `Draw` can be run only once.
         by: the schedule that sets when events are due. None means that every delay is 1.
         kinds: the kinds of faults that this seed enabled and that apply to the protocol.
+        has_partition: whether ``choose`` holds events back as a partition would.
     """
 
     case: Case
     choose: Chooser
     by: Schedule | None
     kinds: tuple[str, ...] = ()
+    has_partition: bool = False
 
     def run(self, short: bool = False) -> CaseResult:
         return self.case.run(self.choose, self.by, short=short)
+
+    def struck_kinds(self, course: CaseResult, known: Container[str]) -> Iterator[str]:
+        """Yield the kinds of faults that affected this draw's run, except ``known`` ones, and the behaviours."""
+        if self.has_partition:
+            yield "partition"
+        for fault in self.case.scenario.faults:
+            if isinstance(fault, Byzantine):
+                yield from (BYZANTINE, f"{BYZANTINE}:{fault.does.name}") if course.misfit is None else ()
+            elif (kind := _kind_of(fault)) not in known and course.has_struck(fault):
+                yield kind
+
+
+def _kind_of(fault: Fault) -> str:
+    if isinstance(fault, Crash):
+        return "crash" if fault.memory is None else "memory-crash"
+    return {Pause: "pause", LostCompletion: "lost-completion", ClockSkew: "clock-skew", Restart: "restart"}[type(fault)]
 
 
 def draw(
@@ -240,18 +258,16 @@ def draw(
             faults = tuple(_faults_for_views(rng, scenario, enabled))
             views = ViewChooser(f"views/{seed}", shape.n, shape.n - tolerance.processes, common_case(protocol, shape.n))
             return Draw(replace(case, scenario=replace(scenario, faults=faults)), views, None, enabled)
-        case "adversary":
-            return Draw(
-                case, _partition(rng, choose_first, shape, length, enabled), Adversary(seed, n, memories), enabled
-            )
-        case "jitter":
-            schedule = Jitter(seed, n, contenders=n, until=60)
-            return Draw(case, _partition(rng, choose_first, shape, length, enabled), schedule, enabled)
+        case "adversary" | "jitter":
+            schedule = Adversary(seed, n, memories) if how == "adversary" else Jitter(seed, n, contenders=n, until=60)
+            chooser = _partition(rng, choose_first, shape, length, enabled)
+            return Draw(case, chooser, schedule, enabled, "partition" in enabled)
     choose: Chooser = RandomWalk(f"walk/{seed}")
     # The "random" strategy must stay purely random, so only "swarm" delays timers.
     if strategy == "swarm" and not protocol.elects:
         choose = LateTimers(choose, f"patience/{seed}")
-    return Draw(case, AdversarialPrefix(_partition(rng, choose, shape, length, enabled), length), None, enabled)
+    choose = AdversarialPrefix(_partition(rng, choose, shape, length, enabled), length)
+    return Draw(case, choose, None, enabled, "partition" in enabled)
 
 
 def inputs_of(protocol: type[Protocol], values: Sequence[Value]) -> tuple[Value, ...]:

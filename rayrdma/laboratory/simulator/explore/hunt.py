@@ -67,6 +67,8 @@ class Tally:
         findings: the failing runs by seed. None means that the event choices alone did not reproduce the failure.
         untold: the violations of the seeds whose finding is None.
         skipped: the Byzantine behaviours that do not fit the protocol, each with the reason.
+        unchecked: the checks that the verdict depends on and that could not run, each with a seed and the reason.
+        struck: the kinds of faults that affected a run, and each Byzantine behaviour as ``byzantine:NAME``.
     """
 
     schedules: int = 0
@@ -78,6 +80,8 @@ class Tally:
     untold: dict[int, tuple[Violation, ...]] = field(default_factory=dict)
     skipped: dict[str, str] = field(default_factory=dict)
     endless: tuple[int, int] | None = None
+    unchecked: dict[str, str] = field(default_factory=dict)
+    struck: set[str] = field(default_factory=set)
 
     def __iadd__(self, other: Tally) -> Tally:
         self.schedules += other.schedules
@@ -88,6 +92,8 @@ class Tally:
         self.findings |= other.findings
         self.untold |= other.untold
         self.skipped = other.skipped | self.skipped
+        self.unchecked = other.unchecked | self.unchecked
+        self.struck |= other.struck
         self.endless = self.endless or other.endless
         return self
 
@@ -148,6 +154,9 @@ def hunt(
             tally.events += len(course.numbers)
             tally.ended += course.ended
             tally.goals.update(course.goals)
+            tally.struck.update(drawn.struck_kinds(course, tally.struck))
+            for name, why in course.unchecked.items():
+                tally.unchecked.setdefault(name, f"with seed {seed}: {why}")
             if course.misfit is not None:
                 tally.skipped.setdefault(course.misfit.behaviour, str(course.misfit))
             if course.wrong and (only is None or any(violation.check in only for violation in course.wrong)):

@@ -21,7 +21,7 @@ from rayrdma.laboratory.simulator.explore.shrink import shrink
 from rayrdma.model.errors import UsageError
 from rayrdma.model.protocol import Protocol
 
-from .exploration import Found, Wrong, unreached_goals
+from .exploration import Found, Wrong, unchecked_lines, unreached_goals, unstruck_faults
 from .system import choose_shape
 
 if TYPE_CHECKING:
@@ -138,12 +138,22 @@ def explore_all(
         outcomes=searched.outcomes,
         violations=len(searched.findings),
         skipped=sorted(searched.skipped.values()),
-        untested=[] if searched.findings else _untested(protocol_class, searched),
+        untested=[] if searched.findings else _untested(protocol_class, faults, shape, searched),
         hint=OWN_CHECKS_HINT if demands_trace(protocol_class) else None,
         found=[Wrong.of(finding, storage) for finding in smallest],
     )
 
 
-def _untested(protocol: type[Protocol], searched: ExhaustiveResult) -> list[str]:
-    no_run = [] if searched.ended else ["no run was completed; look for a livelock, or raise --budget"]
-    return [*no_run, *unreached_goals(protocol, searched.goals)]
+def _untested(protocol: type[Protocol], kinds: Sequence[str], shape: Shape, searched: ExhaustiveResult) -> list[str]:
+    if not searched.finished:
+        return ["the budget did not cover every schedule; raise it, search a smaller system, or look for a livelock"]
+    # These faults only delay or withhold events, which some schedule does too.
+    covered = {"crash", "pause", "clock-skew", "partition", *searched.attacks}
+    if shape.memories:
+        covered |= {"memory-crash", "lost-completion"}
+    return [
+        *unstruck_faults(protocol, kinds, shape, covered, "use --strategy swarm"),
+        *([] if searched.ended else ["no run was completed; look for a livelock"]),
+        *unchecked_lines(searched.unchecked),
+        *unreached_goals(protocol, searched.goals),
+    ]

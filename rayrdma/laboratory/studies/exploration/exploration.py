@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
+from msgspec.structs import replace
 
 from rayrdma.clusters.capacity import processors
 from rayrdma.laboratory.checks.goals import demanded_goals, goals_of
@@ -22,12 +23,14 @@ from rayrdma.laboratory.faults.plan import Byzantine
 from rayrdma.laboratory.inputs.reference import check_protocol, reference_to, resolve, resolve_behaviour
 from rayrdma.laboratory.inputs.scenario import ENGINES, check_choice
 from rayrdma.laboratory.results.finding import record_finding
-from rayrdma.laboratory.results.result import DONE, EXIT_CODES, UNKNOWN, VIOLATED, Result
+from rayrdma.laboratory.results.result import DONE, EXIT_CODES, UNKNOWN, VIOLATED, Result, with_json_decisions
+from rayrdma.laboratory.simulator.explore.case import requires_termination
 from rayrdma.laboratory.simulator.explore.draw import (
     BYZANTINE,
     EXPLORED_FAULT_KINDS,
     ChosenAttacks,
     Shape,
+    behaviours_of,
     changes_leaders_by_timeout,
     inapplicable_kinds,
     shapes_of,
@@ -85,7 +88,7 @@ class Found(msgspec.Struct, frozen=True, kw_only=True):
         violations: the number of schedules (or, in an exhaustive search, outcomes) with a violation.
         found: the smallest failing run for each violated check.
         wrong, smallest_events, smallest: copies of ``what``, ``events`` and ``result`` from ``found[0]``.
-        skipped: one line for each selected kind of fault, or built-in behaviour, that does not apply to the protocol.
+        skipped: one line for each built-in behaviour or check that does not apply to the protocol.
         untested: one line for each thing that the search had to show and could not, such as termination.
         verdict: ``violated``, ``unknown`` if anything is untested, or ``done``.
     """
@@ -111,6 +114,15 @@ class Found(msgspec.Struct, frozen=True, kw_only=True):
             msgspec.structs.force_setattr(self, "wrong", first.what)
             msgspec.structs.force_setattr(self, "smallest_events", first.events)
             msgspec.structs.force_setattr(self, "smallest", first.result)
+
+
+F = TypeVar("F", bound=Found)
+
+
+def with_json_results(found: F) -> F:
+    """Return a search's result in a form that JSON can hold, whatever the processes decided."""
+    wrongs = [replace(each, result=each.result and with_json_decisions(each.result)) for each in found.found]
+    return type(found)(**{**msgspec.structs.asdict(found), "found": wrongs})
 
 
 class Exploration(Found, frozen=True, kw_only=True):
@@ -214,8 +226,8 @@ def explore(
         ended=tally.ended,
         seconds=seconds,
         violations=len(tally.findings),
-        skipped=[*_skipped_faults(checked, faults, shape), *sorted(tally.skipped.values())],
-        untested=[] if tally.findings else [*_untested_termination(tally), *unreached_goals(checked, tally.goals)],
+        skipped=[*sorted(tally.skipped.values()), *_unrequired_termination(checked, tally)],
+        untested=[] if tally.findings else _untested(checked, faults, shape, tally),
         goals={goal: tally.goals[goal] for goal in goals_of(checked)},
         hint=None if tally.findings else _hint(checked, strategy),
         found=[
@@ -226,13 +238,42 @@ def explore(
     )
 
 
-def _skipped_faults(protocol: type[Protocol], kinds: Sequence[str], shape: Shape | None) -> list[str]:
-    """Return a line for each kind of fault that the user selected and that the search does not inject."""
+def _untested(protocol: type[Protocol], kinds: Sequence[str], shape: Shape | None, tally: Tally) -> list[str]:
+    return [
+        *unstruck_faults(protocol, kinds, shape, tally.struck, "raise --budget, or choose other --faults"),
+        *_untested_termination(tally),
+        *unchecked_lines(tally.unchecked),
+        *unreached_goals(protocol, tally.goals),
+    ]
+
+
+def unstruck_faults(
+    protocol: type[Protocol], kinds: Sequence[str], shape: Shape | None, struck: Container[str], remedy: str
+) -> Iterator[str]:
+    """Yield a line for each kind of fault or behaviour that the user selected, and that affected no run."""
     if {kind.partition(":")[0] for kind in kinds} == {*EXPLORED_FAULT_KINDS}:
         # The default means all kinds that apply, so the user has selected at most some behaviours.
         kinds = [kind for kind in kinds if kind not in EXPLORED_FAULT_KINDS]
-    why = f"because {protocol.name} tolerates none in this system, or none is possible"
-    return [f"no schedule has a {kind} fault, {why}" for kind in inapplicable_kinds(protocol, kinds, shape)]
+    for kind in dict.fromkeys(kind for kind in kinds if kind not in struck):
+        if inapplicable := inapplicable_kinds(protocol, [kind], shape):
+            yield (
+                f"no schedule has a {inapplicable[0]} fault, because {protocol.name} tolerates none in this system, "
+                "or none is possible"
+            )
+            continue
+        named = [f"{BYZANTINE}:{each.name}" for each in behaviours_of(protocol, [kind])] if ":" in kind else [kind]
+        yield from (f"no schedule has a {each} fault; {remedy}" for each in named if each not in struck)
+
+
+def unchecked_lines(unchecked: Mapping[str, str]) -> list[str]:
+    """Return a line for each check that could not run."""
+    return [f"the check {name} could not run {why}" for name, why in unchecked.items()]
+
+
+def _unrequired_termination(protocol: type[Protocol], tally: Tally) -> list[str]:
+    if requires_termination(protocol) or not (blocked := tally.ended - tally.completed):
+        return []
+    return [f"termination, which Byzantine-tolerant consensus need not show; {blocked:,} schedules were blocked"]
 
 
 def _untested_termination(tally: Tally) -> list[str]:
@@ -243,7 +284,7 @@ def _untested_termination(tally: Tally) -> list[str]:
         return [f"the run of seed {seed} had not ended after {events:,} events; {remedy}"]
     if not tally.ended:
         return [f"no schedule ran to completion, so termination was not tested; {remedy}"]
-    return [] if tally.completed else ["in every schedule, a process waited for ever; `rayrdma run` shows for what"]
+    return [] if tally.completed else ["in every schedule, a decision was missing; `rayrdma run` shows why"]
 
 
 def unreached_goals(protocol: type[Protocol], met: Container[str]) -> list[str]:

@@ -60,7 +60,7 @@ def show_exhaustion(console: Console, found: Exhaustion) -> None:
     elif found.untested:
         verdict = UNKNOWN_VERDICT
     else:
-        verdict = ("nothing wrong", "bold green") if found.finished else ("nothing wrong so far", "bold yellow")
+        verdict = "nothing wrong", "bold green"
     systems = format_count(found.systems, "system")
     bounds = f"each process leads {found.elections} times at most" if found.elections > 1 else "each leads once at most"
     if found.preemptions is not None:

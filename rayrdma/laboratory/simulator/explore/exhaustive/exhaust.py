@@ -18,12 +18,13 @@ from rayrdma.laboratory.faults.tolerance import tolerance_on
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.laboratory.simulator.determinism import check_deterministic
 from rayrdma.laboratory.simulator.explore.case import Case, CaseResult
-from rayrdma.laboratory.simulator.explore.draw import Shape, behaviours_of, inputs_of
+from rayrdma.laboratory.simulator.explore.draw import BYZANTINE, Shape, behaviours_of, inputs_of
 from rayrdma.laboratory.simulator.explore.hunt import Finding
 from rayrdma.laboratory.simulator.schedule import OmegaOutput
 from rayrdma.laboratory.simulator.watchdog import Watchdog
 from rayrdma.model.graph import graph_from_edges
 from rayrdma.model.protocol import Protocol
+from rayrdma.model.shared_state import SharedState
 from rayrdma.model.trace import Noted
 
 from .automata import ProcessOutcome
@@ -52,6 +53,8 @@ class ExhaustiveResult:
         goals: the coverage goals that the runs of the outcomes met.
         findings: the outcomes that violated a check.
         skipped: the Byzantine behaviours that do not fit the protocol, each with the reason.
+        unchecked: the checks that the verdict depends on and that could not run, each with the reason.
+        attacks: ``byzantine``, and ``byzantine:NAME`` for each behaviour, once its scenario has been searched.
     """
 
     spaces: list[Space] = field(default_factory=list)
@@ -61,6 +64,8 @@ class ExhaustiveResult:
     goals: set[str] = field(default_factory=set)
     findings: list[Finding] = field(default_factory=list)
     skipped: dict[str, str] = field(default_factory=dict)
+    unchecked: dict[str, str] = field(default_factory=dict)
+    attacks: set[str] = field(default_factory=set)
 
     @property
     def states(self) -> int:
@@ -95,10 +100,10 @@ def exhaust(
         return time.monotonic() - began >= seconds or found.states >= states
 
     def search(scenario: Scenario, symmetric: bool) -> Space:
-        system = StateGraph(scenario, bounds, reduce)
         outcomes, findings = found.outcomes, len(found.findings)
         try:
-            with Watchdog():
+            with SharedState(scenario.protocol).guard(), Watchdog():
+                system = StateGraph(scenario, bounds, reduce)
                 return _search_scenario(scenario, system, symmetric, found, states - found.states, enough, enough_yet)
         except Asymmetric:  # the protocol distinguishes between memories, so search again without that reduction
             del found.spaces[-1], found.findings[findings:]
@@ -112,6 +117,8 @@ def exhaust(
                 scenario, scenario.graph is None and 1 < scenario.memories <= MAX_SYMMETRIC_MEMORIES
             ).finished:
                 return found
+            for behaviour in scenario.byzantine().values():
+                found.attacks |= {BYZANTINE, f"{BYZANTINE}:{behaviour.name}"}
         except BehaviourMisfit as misfit:
             del found.spaces[searched:]
             found.skipped.setdefault(misfit.behaviour, str(misfit))
@@ -137,6 +144,7 @@ def _search_scenario(
         found.outcomes += 1
         found.ended += course.observation is not None and (course.ended or bool(course.observation.decisions))
         found.goals |= course.goals
+        found.unchecked |= {name: f"in one schedule: {why}" for name, why in course.unchecked.items()}
         if course.wrong:
             found.findings.append(Finding.of(case, course))
         return len(found.findings) >= enough
