@@ -43,7 +43,12 @@ class Cancelled(Exception):
 
 
 def call_isolated(
-    function: Callable[[], T], cancelled: threading.Event | None = None, timeout: float | None = None
+    function: Callable[[], T],
+    cancelled: threading.Event | None = None,
+    timeout: float | None = None,
+    *,
+    hash_seed: int = 0,
+    is_fresh: bool = False,
 ) -> T:
     """Return ``function()``, computed in a worker process, or raise its exception. Its warnings are discarded.
 
@@ -51,13 +56,15 @@ def call_isolated(
         function: a function that can be pickled, such as a `functools.partial` of a module's function.
         cancelled: an event with which another thread ends the call. The main thread needs none for Ctrl-C.
         timeout: the seconds that the call may take, after the worker has started and imported the function.
+        hash_seed: the worker's ``PYTHONHASHSEED``, which fixes the order of its sets.
+        is_fresh: whether the worker must be a new one, which has imported nothing for an earlier call.
     Raises:
         TimedOut: the call took longer.
         WorkerCrashed: the worker ended without a result. The message says how.
         Cancelled: ``cancelled`` was set.
     """
     try:
-        worker = _idle.take() or _Worker()
+        worker = (None if is_fresh else _idle.take(hash_seed)) or _Worker(hash_seed)
     except OSError as error:
         raise WorkerCrashed(f"its process could not start: {error.strerror}") from error
     try:
@@ -69,6 +76,11 @@ def call_isolated(
     if failure is not None:
         raise failure
     return cast(T, result)
+
+
+def end_idle_workers() -> None:
+    """End the workers that are kept for reuse, so that later calls import the current version of each file."""
+    _idle.clear()
 
 
 def serve(descriptor: int) -> None:
@@ -87,7 +99,8 @@ def serve(descriptor: int) -> None:
 class _Worker:
     """A process that executes one call at a time, and does not outlive its parent."""
 
-    def __init__(self) -> None:
+    def __init__(self, hash_seed: int) -> None:
+        self.hash_seed = hash_seed
         self._connection, remote = Pipe()
         watched, self._lifeline = Pipe(duplex=False)
         with remote, watched:
@@ -95,6 +108,7 @@ class _Worker:
                 [sys.executable, "-W", "ignore", "-c", _PROGRAM, str(remote.fileno()), *map(str, sys.path)],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
+                env=os.environ | {"PYTHONHASHSEED": str(hash_seed)},
                 pass_fds=(remote.fileno(), watched.fileno()),
                 process_group=0,  # Ctrl-C must reach only the parent, or it would look like a crash
             )
@@ -142,11 +156,10 @@ class _IdleWorkers:
         self._lock = threading.Lock()
         self._timers: dict[_Worker, threading.Timer] = {}
 
-    def take(self) -> _Worker | None:
+    def take(self, hash_seed: int | None = None) -> _Worker | None:
         with self._lock:
-            while self._timers:
-                worker, timer = self._timers.popitem()
-                timer.cancel()
+            for worker in [each for each in reversed(self._timers) if hash_seed in (None, each.hash_seed)]:
+                self._timers.pop(worker).cancel()
                 if worker.process.poll() is None:
                     return worker
         return None

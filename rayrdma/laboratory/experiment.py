@@ -11,10 +11,10 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, redirect_stderr, redirect_stdout, suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
-from io import StringIO
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
@@ -28,11 +28,12 @@ from rayrdma.laboratory.inputs.event_limit import check_event_limit
 from rayrdma.laboratory.inputs.reference import LOGS, check_protocol, resolve
 from rayrdma.laboratory.inputs.scenario import ENGINES, Scenario, check_choice, check_size
 from rayrdma.laboratory.results.recording import Recording
+from rayrdma.laboratory.results.repetition import check_repeatable, in_new_processes, is_user_code
 from rayrdma.laboratory.results.replay import NotReproduced, Replay, explain_changed_log, load_replay
 from rayrdma.laboratory.results.result import Result
-from rayrdma.laboratory.simulator.determinism import check_deterministic
+from rayrdma.laboratory.simulator.determinism import DEPENDS_ON_HASHES, TraceLines
 from rayrdma.laboratory.simulator.engine import SimulatedRound, simulate
-from rayrdma.model.errors import ProtocolError, UsageError
+from rayrdma.model.errors import ProtocolError, RayrdmaError, UsageError
 from rayrdma.model.graph import Graph, complete
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Value
@@ -47,6 +48,8 @@ Activity = Callable[[str, int, int], object]
 """A callback for what a run on Ray is doing, how many parts of that are done, and how many there are."""
 MAX_COMPLETE_PROCESSES = 5000
 """The limit for the default graph, in which all processes are neighbours."""
+MAX_REPLAY_HASH_SEEDS = 3
+"""A run is checked with the first hash seed. The others only show whether a replay that differs depends on the seed."""
 _RESILIENCE: WeakKeyDictionary[Topology, int] = WeakKeyDictionary()
 """The partition bound of each graph that has been used. The solver takes seconds, and a sweep runs a graph often."""
 
@@ -394,6 +397,42 @@ def replay(file: Path | str, storage: Path | str | None = None) -> Result:
         NotReproduced: the replay differs from the recording.
     """
     recorded = load_replay(Path(file))
+    try:
+        return _replay_here(file, recorded, storage)
+    except (NotReproduced, ProtocolError) as error:
+        if not _has_user_code(recorded.scenario()):
+            raise
+        # This process may only have other sets than the recording, whose run was checked with the first hash seed.
+        traces = set()
+        for outcome in islice(in_new_processes(partial(_try_replay, file, recorded, storage)), MAX_REPLAY_HASH_SEEDS):
+            if isinstance(outcome, Result):
+                return outcome
+            traces.add(outcome)
+        if len(traces) > 1:
+            raise NotReproduced(
+                f"{file} is not reproduced: its protocol is not deterministic; it has a clock or randomness of its "
+                f"own, or it {DEPENDS_ON_HASHES}"
+            ) from error
+        raise
+
+
+def _try_replay(file: Path | str, recorded: Replay, storage: Path | str | None) -> Result | str:
+    """Return the result of a replay or, if it differs from the recording, the digest of its trace or its error."""
+    try:
+        digest = _digest_of_replay(recorded.scenario(), recorded)
+    except RayrdmaError as error:
+        return str(error)
+    return _replay_here(file, recorded, storage) if digest == recorded.trace_sha256 else digest
+
+
+def _digest_of_replay(scenario: Scenario, recorded: Replay) -> str:
+    digest = hashlib.sha256()
+    for simulated in simulate(scenario, recorded.choices):
+        digest.update(encode_trace(list(simulated.observation.trace)))
+    return digest.hexdigest()
+
+
+def _replay_here(file: Path | str, recorded: Replay, storage: Path | str | None) -> Result:
     scenario = replace(_recorded_scenario(recorded), trace=storage is not None)
     digest = hashlib.sha256()
     with Recording(scenario, "sim", storage) as recording, explain_changed_log(file, recorded):
@@ -424,12 +463,9 @@ def _recorded_scenario(recorded: Replay) -> Scenario:
         if renamed in tried:
             continue
         tried.append(renamed)
-        digest = hashlib.sha256()
         with suppress(UsageError, ProtocolError):
-            for simulated in simulate(renamed, recorded.choices):
-                digest.update(encode_trace(list(simulated.observation.trace)))
-        if digest.hexdigest() == recorded.trace_sha256:
-            return renamed
+            if _digest_of_replay(renamed, recorded) == recorded.trace_sha256:
+                return renamed
     return scenario
 
 
@@ -438,7 +474,7 @@ def _run_simulated(
 ) -> None:
     for simulated in simulate(scenario, on_start=on_start):
         if recording.rounds == 0 and _has_user_code(scenario):
-            _check_deterministic(scenario, simulated)
+            _check_repeatable(scenario, simulated)
         decided = recording.add_simulated(simulated)
         _report_progress(progress, recording)
         if not decided:
@@ -446,17 +482,21 @@ def _run_simulated(
 
 
 def _has_user_code(scenario: Scenario) -> bool:
-    """Return whether the protocol or any Byzantine behaviour is user code, defined outside rayrdma."""
-    code = [scenario.protocol, *(fault.does for fault in scenario.faults if isinstance(fault, Byzantine))]
-    return not all(each.__module__.startswith("rayrdma.") for each in code)
+    return is_user_code([scenario.protocol, *scenario.byzantine().values()])
 
 
-def _check_deterministic(scenario: Scenario, simulated: SimulatedRound) -> None:
-    """Rerun the first round with its output suppressed, and raise an error if the two traces differ."""
-    with redirect_stdout(StringIO()), redirect_stderr(StringIO()):
-        again = next(simulate(replace(scenario, rounds=1)))
-    one, other = (encode_trace(list(run.observation.trace)).splitlines() for run in (simulated, again))
-    check_deterministic(scenario.protocol, scenario.seed, one, other)
+def _check_repeatable(scenario: Scenario, first: SimulatedRound) -> None:
+    # The default limit of events depends on the free RAM, of which the first run has taken some.
+    again = partial(_run_first_round, replace(scenario, rounds=1, max_events=first.choices.events))
+    check_repeatable(again, scenario.protocol, scenario.seed, scenario.byzantine().values(), _trace_lines(first))
+
+
+def _run_first_round(scenario: Scenario) -> TraceLines:
+    return _trace_lines(next(simulate(scenario)))
+
+
+def _trace_lines(simulated: SimulatedRound) -> TraceLines:
+    return encode_trace(list(simulated.observation.trace)).splitlines()
 
 
 def _run_live(

@@ -9,6 +9,7 @@ import copyreg
 import hashlib
 import importlib.util
 import inspect
+import os
 import sys
 from abc import ABCMeta
 from collections.abc import Iterable, Sequence
@@ -153,6 +154,12 @@ def reference_to(named: type[Protocol] | type[Behaviour]) -> str:
     return f"{file}:{named.__qualname__}"
 
 
+def is_loaded_by_reference(named: type[Protocol] | type[Behaviour]) -> bool:
+    """Return whether a class comes from a file that a reference has named, and not from an import or a script."""
+    file = getattr(sys.modules.get(named.__module__), "__file__", None)
+    return file is not None and named.__module__ == _module_name(Path(file)) and "<locals>" not in named.__qualname__
+
+
 def check_protocol(protocol: object) -> type[Protocol]:
     """Validate that an engine can run ``protocol``, and return it.
 
@@ -192,8 +199,7 @@ def _load(path: Path) -> ModuleType:
     """Import a Python file as a module. The file is executed only once; later calls return the same module."""
     path = path.resolve()
     check_utf8(str(path), "the path")  # the path is written to results and replay files, so it must be valid UTF-8
-    # Hash the path, so that the module name is stable for this file and cannot collide with another module.
-    name = f"{path.stem}_{hashlib.sha256(str(path).encode()).hexdigest()[:8]}"
+    name = _module_name(path)
     if name in sys.modules:
         return sys.modules[name]
     if not path.is_file():
@@ -224,6 +230,11 @@ def _load(path: Path) -> ModuleType:
             del sys.modules[name]
         raise ProtocolError(f"{path} cannot be loaded: {describe_protocol_error(error)}") from error
     return module
+
+
+def _module_name(path: Path) -> str:
+    # Hash the path, so that the module name is stable for this file and cannot collide with another module.
+    return f"{path.stem}_{hashlib.sha256(os.fsencode(path)).hexdigest()[:8]}"
 
 
 def _find_module_file(name: str) -> Path | None:

@@ -114,8 +114,8 @@ class Search:
         began = time.monotonic()
         seeds, end = range(self.seed, self.seed + budget.schedules), began + budget.seconds
         total = Tally()
-        first = self._first_seed_lines()
-        check_deterministic(self.protocol, self.seed, first, self._first_seed_lines())
+        first = self.first_seed_lines()
+        check_deterministic(self.protocol, self.seed, first, self.first_seed_lines())
         for tally in self._tallies(seeds, end, workers, first):
             total += tally
             progress(total, time.monotonic() - began)
@@ -169,7 +169,8 @@ class Search:
                 if rest := part[tally.schedules :]:
                     in_flight[begin(rest)] = rest
 
-    def _first_seed_lines(self) -> TraceLines:
+    def first_seed_lines(self) -> TraceLines:
+        """Run the first seed, and return its lines for the determinism check."""
         return draw(self.protocol, self.seed, self.strategy, self.kinds, self.shape).run().lines()
 
     def _hunt(self, seeds: range, end: float, seeks_endless: bool) -> Tally:
@@ -255,4 +256,4 @@ def _chunk(
 
 def _first_seed_lines_in_worker(protocol: type[Protocol], settings: dict[str, Any]) -> TraceLines:
     """Run one seed and return its trace lines, for the determinism check. Runs in a worker process."""
-    return Search(protocol, **settings)._first_seed_lines()
+    return Search(protocol, **settings).first_seed_lines()

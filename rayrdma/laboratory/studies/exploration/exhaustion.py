@@ -7,12 +7,17 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from rayrdma.laboratory.checks.registry import demands_trace
 from rayrdma.laboratory.inputs.reference import check_protocol, resolve
+from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.laboratory.log_harness.replicated_log import ReplicatedLog
+from rayrdma.laboratory.results.repetition import check_repeatable
+from rayrdma.laboratory.simulator.determinism import TraceLines
+from rayrdma.laboratory.simulator.explore.case import Case
 from rayrdma.laboratory.simulator.explore.draw import EXPLORED_FAULT_KINDS, Shape, shapes_of
 from rayrdma.laboratory.simulator.explore.exhaustive.exhaust import ExhaustiveResult, exhaust, scenarios_of
 from rayrdma.laboratory.simulator.explore.exhaustive.system import Bounds
@@ -109,9 +114,11 @@ def explore_all(
     if topology is not None:
         shape = choose_shape(protocol_class, processes, memories, topology) or shape
     limit = Budget.parse(budget)
+    scenarios = scenarios_of(protocol_class, faults, shape)
+    check_repeatable(partial(_lines_without_faults, scenarios[-1]), protocol_class, scenarios[-1].seed)
     began = time.monotonic()
     searched = exhaust(
-        scenarios_of(protocol_class, faults, shape),
+        scenarios,
         bounds,
         reduce=reduce,
         seconds=limit.seconds,
@@ -142,6 +149,10 @@ def explore_all(
         hint=OWN_CHECKS_HINT if demands_trace(protocol_class) else None,
         found=[Wrong.of(finding, storage) for finding in smallest],
     )
+
+
+def _lines_without_faults(scenario: Scenario) -> TraceLines:
+    return Case(scenario).run().lines()
 
 
 def _untested(protocol: type[Protocol], kinds: Sequence[str], shape: Shape, searched: ExhaustiveResult) -> list[str]:

@@ -23,6 +23,7 @@ from rayrdma.laboratory.faults.plan import Byzantine
 from rayrdma.laboratory.inputs.reference import check_protocol, reference_to, resolve, resolve_behaviour
 from rayrdma.laboratory.inputs.scenario import ENGINES, check_choice
 from rayrdma.laboratory.results.finding import record_finding
+from rayrdma.laboratory.results.repetition import check_repeatable
 from rayrdma.laboratory.results.result import DONE, EXIT_CODES, UNKNOWN, VIOLATED, Result, with_json_decisions
 from rayrdma.laboratory.simulator.explore.case import requires_termination
 from rayrdma.laboratory.simulator.explore.draw import (
@@ -194,6 +195,7 @@ def explore(
     shape = choose_shape(checked, processes, memories, topology, max_events)
     search = Search(checked, strategy, tuple(faults), seed, jobs, enough, shape)
     limits = Budget.parse(budget)
+    check_repeatable(search.first_seed_lines, checked, seed, behaviours_of(checked, faults))
     first: dict[str, tuple[Finding, Wrong]] = {}  # the first failing run reported for each check
 
     def look(tally: Tally, seconds: float) -> None:

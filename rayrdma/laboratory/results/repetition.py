@@ -1,0 +1,177 @@
+"""Repeats a simulated run of a user's code, to ensure that what is recorded can be replayed by another process.
+
+Python seeds the hashes of strings anew in each process, and with them the order of a set. A second run in the same
+process cannot show that a protocol depends on this order, so a worker process with a fixed *hash seed* repeats the run.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import io
+import os
+import pickle
+import sys
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager, redirect_stderr, redirect_stdout
+from functools import partial
+from typing import Any, TypeVar
+from weakref import WeakSet
+
+from rayrdma.actors.laboratory import by_value
+from rayrdma.clusters.isolation import WorkerCrashed, call_isolated
+from rayrdma.laboratory.faults.behaviour import Behaviour
+from rayrdma.laboratory.inputs.reference import is_loaded_by_reference, reference_to, resolve, resolve_behaviour
+from rayrdma.laboratory.simulator.determinism import TraceLines, check_deterministic, check_hash_independent
+from rayrdma.model.errors import RayrdmaError, UsageError
+from rayrdma.model.protocol import Protocol
+
+T = TypeVar("T")
+Classes = Collection[type[Protocol] | type[Behaviour]]
+
+HASH_SEEDS = range(8)
+"""The seeds that are tried once a run has differed. A set of two strings has the same order in all, one time in 128."""
+MAX_TWICE_REPEATED_EVENTS = 100_000
+"""A longer run is not also repeated in this process if the worker has confirmed it."""
+
+_UNCOPYABLE: WeakSet[type[Protocol]] = WeakSet()
+"""The protocols that no worker runs as this process does, for a reason other than the hash seed."""
+_is_repeating = False
+
+
+def is_user_code(classes: Classes) -> bool:
+    """Return whether any of the classes is defined outside rayrdma."""
+    return not all(each.__module__.startswith("rayrdma.") for each in classes)
+
+
+def check_repeatable(
+    run: Callable[[], TraceLines],
+    protocol: type[Protocol],
+    seed: int,
+    behaviours: Classes = (),
+    lines: TraceLines | None = None,
+) -> None:
+    """Check that a run of a user's code gives the same lines again, in this process and in one with another hash seed.
+
+    Args:
+        run: repeats the run. It is pickled, and may refer to the protocol and the behaviours.
+        lines: those of the first run. If None, that run is made here.
+    Raises:
+        ProtocolError: the lines differ. The message shows where, and names the cause.
+    """
+    classes = [protocol, *behaviours]
+    if not is_user_code(classes):
+        return
+    if lines is None:
+        with _silenced():
+            lines = run()
+    # A file without a main guard starts its runs again when the worker loads it. Those must not start workers.
+    copy = None if _is_repeating or protocol in _UNCOPYABLE else _pickle(run, classes)
+    is_confirmed = copy is not None and _confirms(copy, lines)
+    # Only a second run in the same process shows the state that the first one has left behind.
+    if not is_confirmed or len(lines) <= MAX_TWICE_REPEATED_EVENTS:
+        with _silenced():
+            check_deterministic(protocol, seed, lines, run())
+    if copy is not None and not is_confirmed:
+        _compare_hash_seeds(copy, lines, protocol, seed)
+
+
+def in_new_processes(call: Callable[[], T]) -> Iterator[T]:
+    """Yield the result of ``call`` in a new process for each of the `HASH_SEEDS`, without its output."""
+    for hash_seed in HASH_SEEDS if not _is_repeating else ():
+        yield call_isolated(_like_here(call), hash_seed=hash_seed, is_fresh=True)
+
+
+def _confirms(copy: bytes, lines: TraceLines) -> bool:
+    """Return whether a worker with another hash seed gives the same lines. One of the two has the first seed."""
+    first, second, *_ = HASH_SEEDS
+    hash_seed = second if os.environ.get("PYTHONHASHSEED") == str(first) else first
+    try:
+        return call_isolated(_like_here(partial(_digest_of_copy, copy)), hash_seed=hash_seed) == _digest(lines)
+    except WorkerCrashed:
+        return False
+
+
+def _compare_hash_seeds(copy: bytes, lines: TraceLines, protocol: type[Protocol], seed: int) -> None:
+    """Raise ProtocolError if new processes that differ only in their hash seed give different lines.
+
+    A difference from this process alone proves nothing. A notebook may have changed a module that a worker imports
+    anew, and a worker that was kept for reuse may have an older version of a file.
+    """
+    runs = in_new_processes(partial(_lines_of_copy, copy))
+    try:
+        if (first := next(runs)) is not None:
+            for other in filter(None, runs):
+                check_hash_independent(protocol, seed, first, other)
+    except WorkerCrashed:
+        first = None
+    if first != lines:  # so that a loop over many runs pays for these processes only once
+        _UNCOPYABLE.add(protocol)
+
+
+def _pickle(run: Callable[[], TraceLines], classes: Classes) -> bytes | None:
+    """Return a pickle of ``run`` for a worker, or None if its classes use something that cannot be pickled."""
+    # A replay loads the file again, and the order of a set may already matter while it does.
+    if all(is_loaded_by_reference(each) for each in classes if is_user_code([each])):
+        file = io.BytesIO()
+        _ReferencePickler(file, classes).dump(run)
+        return file.getvalue()
+    try:
+        return by_value.dump(run, classes)
+    except UsageError:
+        return None
+
+
+class _ReferencePickler(pickle.Pickler):
+    def __init__(self, file: io.BytesIO, classes: Classes) -> None:
+        super().__init__(file)
+        self._classes = classes
+
+    def reducer_override(self, obj: Any) -> Any:
+        if isinstance(obj, type) and obj in self._classes:
+            return resolve if issubclass(obj, Protocol) else resolve_behaviour, (reference_to(obj),)
+        return NotImplemented
+
+
+def _like_here(call: Callable[[], T]) -> Callable[[], T]:
+    """Wrap a call for a worker that may have been started in another directory, or with another search path."""
+    return partial(_call_in_worker, call, os.getcwd(), sys.path)
+
+
+def _call_in_worker(call: Callable[[], T], directory: str, path: list[str]) -> T:
+    global _is_repeating
+    os.chdir(directory)
+    sys.path[:] = path
+    _is_repeating = True
+    try:
+        with _silenced():
+            return call()
+    finally:
+        _is_repeating = False
+
+
+def _lines_of_copy(copy: bytes) -> TraceLines | None:
+    """Return the lines of a pickled run, or None if this process cannot load it."""
+    try:
+        run = pickle.loads(copy)
+    except Exception:
+        return None
+    try:
+        lines: TraceLines = run()
+    except RayrdmaError as error:  # the run has succeeded once, so this is a difference like any other
+        return [str(error).encode()]
+    return lines
+
+
+def _digest_of_copy(copy: bytes) -> bytes | None:
+    lines = _lines_of_copy(copy)
+    return None if lines is None else _digest(lines)
+
+
+def _digest(lines: TraceLines) -> bytes:
+    return hashlib.sha256(b"\n".join(lines)).digest()
+
+
+@contextmanager
+def _silenced() -> Iterator[None]:
+    with redirect_stdout(io.StringIO()), redirect_stderr(io.StringIO()):
+        yield
