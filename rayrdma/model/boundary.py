@@ -165,7 +165,7 @@ class Boundary:
             return True
         if (lost := _lost_part(value, arrived)) is not None:
             raise _Unfit(
-                f"a {lost[0].__name__} would arrive as a {lost[1].__name__}; "
+                f"its {lost[0].__name__} would arrive as {lost[1].__name__}; "
                 "declare its type in the record's annotation or in Region(of=...)"
             )
         return False

@@ -199,7 +199,7 @@ def plain_number(value: Any) -> Any:
     """Convert one of NumPy's scalars for an encoder, and raise TypeError for any other value."""
     if is_numpy_number(value):
         return value.item()
-    raise TypeError(f"a {type(value).__name__} cannot be encoded")
+    raise TypeError(f"the type {type(value).__name__} cannot be encoded")
 
 
 def _encode_other(value: Any) -> Any:

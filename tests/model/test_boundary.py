@@ -50,11 +50,11 @@ def run(act, n=2):
 
 REFUSED = {
     "Expected `int`, got `str`": lambda process: process.send(0, Slot("one")),
-    "Expected `int`, got `null`": lambda process: process.compare_and_swap(0, "slot", 0, None, Slot(None)),
+    "region 'slot': Expected `int`, got": lambda process: process.compare_and_swap(0, "slot", 0, None, Slot(None)),
     "Expected `array`, got `int`": lambda process: process.write_range(0, "slot", 0, [Slot(1), 2]),
-    "a Slot would arrive as a list": lambda process: process.write(0, "any", 0, Slot(1)),
-    "a set would arrive as a list": lambda process: process.send(0, Slot(1, (0, {1}))),
-    "a function cannot be encoded": lambda process: process.send(0, Slot(1, nested)),
+    "Slot would arrive as list": lambda process: process.write(0, "any", 0, Slot(1)),
+    "set would arrive as list": lambda process: process.send(0, Slot(1, (0, {1}))),
+    "function cannot be encoded": lambda process: process.send(0, Slot(1, nested)),
     "more than 64 bits": lambda process: process.send(0, Slot(2**127 - 1)),
     "send this Slot: it is nested more than 200 deep": lambda process: process.send(0, Slot(1, nested(1000))),
     "region 'any': it is nested more than 200 deep": lambda process: process.write(0, "any", 0, nested(201)),

@@ -51,6 +51,7 @@ _FRAMEWORK = {
 }
 _OTHERS = {
     "the commands for actors": "cli/actors/test_every_feature.py::test_every_command_works_with_every_feature",
+    "one verdict in all engines": "laboratory/differential/test_differential.py::test_ray_gives_the_right_verdict",
     "rayrdma table": "cli/test_live.py::test_the_live_part_of_the_table",
     "rayrdma bench": "laboratory/bench/test_figures.py::test_every_process_of_the_arena_decides_in_two_delays",
     "the UI, call ids, let_finish": "ui/test_browser.py::test_the_page_follows_an_actor_through_a_kill_and_a_freeze",

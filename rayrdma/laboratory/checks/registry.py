@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
+from functools import lru_cache
 from typing import Any, NamedTuple
 
 from rayrdma.laboratory.log_harness.replicated_log import ReplicatedLog
@@ -140,8 +141,13 @@ def has_invariants(protocol: type[Protocol]) -> bool:
     return bool(_inherited(protocol) or declared_checks(protocol))
 
 
+@lru_cache(maxsize=64)  # a search asks several times in every run
+def _invariants_of_base(protocol: type[Protocol]) -> tuple[Check, ...]:
+    return next((checks for base, checks in reversed(INVARIANTS) if issubclass(protocol, base)), ())
+
+
 def _inherited(protocol: type[Protocol]) -> tuple[Check, ...]:
-    invariants = next((checks for base, checks in reversed(INVARIANTS) if issubclass(protocol, base)), ())
+    invariants = _invariants_of_base(protocol)
     own = getattr(protocol, "checks", None)
     promises_less = own is not None and (not own or any(check in invariants for check in own))
     return () if promises_less else invariants
