@@ -25,7 +25,8 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from rayrdma.actors.laboratory.coordinator_actor import CoordinatorActor
 from rayrdma.actors.laboratory.observing import RoundRecord, observe
-from rayrdma.actors.laboratory.wiring import InstanceReport, Wiring
+from rayrdma.actors.laboratory.reports import InstanceReport
+from rayrdma.actors.laboratory.wiring import Wiring
 from rayrdma.actors.ray_support.cluster import ray_lost_error, ray_session
 from rayrdma.actors.ray_support.nodes import explain_lost_nodes, first_nodes
 from rayrdma.clusters.needs import Needs
@@ -126,14 +127,9 @@ class Coordinator:
         _get(self._actor.crash_after.remote(process, after))
 
     def never_struck(self) -> list[Fault]:
-        """Return the planned faults that have not occurred yet."""
+        """Return the planned faults that have not struck yet."""
         faults: list[Fault] = _get(self._actor.never_struck.remote())
         return faults
-
-    def circumstances(self) -> list[str]:
-        """Return what, apart from the protocol, may have kept the last round from deciding."""
-        found: list[str] = _get(self._actor.circumstances.remote())
-        return found
 
     def run_round(self, instance: int) -> Observation:
         """Run one instance of the protocol on every live process and return the outcome.

@@ -1,7 +1,6 @@
 """The coordinator actor, which runs the rounds of an experiment on its process and memory actors.
 
-Each round runs one numbered *instance* (execution) of the protocol. A process has *settled* in a round once it has
-decided or has no work left.
+Each round runs one numbered *instance* (execution) of the protocol.
 
 The driver owns the coordinator, and the coordinator owns the other actors. Ray kills an actor when its owner dies, so
 no actor outlives the driver. A reaper process removes the run's private directory when the coordinator exits, and
@@ -27,12 +26,11 @@ from rayrdma.actors.laboratory.node_monitor import NodeMonitor
 from rayrdma.actors.laboratory.observing import NOT_TRACED, RoundRecord
 from rayrdma.actors.laboratory.participants import Participant, Participants, get_setup_results
 from rayrdma.actors.laboratory.round_monitor import REPORT_GRACE_S, STATUS_INTERVAL_S, RoundMonitor
-from rayrdma.actors.laboratory.wiring import MAY_NEED_TIME, ActorTrace, Wiring
+from rayrdma.actors.laboratory.wiring import ActorTrace, Wiring
 from rayrdma.actors.process.sweeper import claim
 from rayrdma.actors.ray_support.cluster import Reaper
-from rayrdma.laboratory.faults.listing import list_parties
 from rayrdma.laboratory.faults.network import Network
-from rayrdma.laboratory.faults.plan import After, Crash, Fault, Restart
+from rayrdma.laboratory.faults.plan import After, Crash, Fault
 from rayrdma.transports import SHARED_MEMORY
 
 
@@ -51,14 +49,12 @@ class CoordinatorHost:
         self._wiring = wiring
         self._scenario = wiring.scenario
         self._network = Network(self._scenario.faults)
-        self._restarts = [fault for fault in self._scenario.faults if isinstance(fault, Restart)]
         self._participants = Participants(replace(wiring, folder=directory), nodes)
         self._node_monitor = NodeMonitor(nodes)
         self._injector: FaultInjector | None = None
         self._round: RoundMonitor | None = None
         self._nodes = nodes
-        self._lasted_s = -1.0  # from the start of the first round to the end of the last
-        self._restarted: set[Restart] = set()
+        self._stalls: dict[str, None] = {}  # a line for each link that has stalled in any round
 
     def set_up(self) -> tuple[dict[str, int], int]:
         """Create the process and memory actors, connect them, and start heartbeats and failure monitoring.
@@ -77,8 +73,7 @@ class CoordinatorHost:
     def run_round(self, instance: int) -> RoundRecord:
         """Run one instance on every live process, and return what its actors have recorded.
 
-        A process that has not reported by the timeout (for example after SIGSTOP) counts as undecided. Once all other
-        processes are done, the coordinator does not wait for processes that are unreachable.
+        The faults that are planned for time 0 are in effect before any process of the first round takes a step.
         """
         assert self._injector is not None
         timetable = self._injector.timetable
@@ -86,22 +81,32 @@ class CoordinatorHost:
         began_s = max(0.0, timetable.elapsed_s)
         timetable.begin()
         parties = [party for party in (*self._participants.processes, *self._participants.memories) if party.alive]
-        self._round = RoundMonitor(
-            self._scenario,
-            instance,
-            self._participants,
-            self._network,
-            lambda: timetable.elapsed_s,
-            self._node_monitor.is_unreachable,
-        )
-        reports = self._round.run()
-        self._lasted_s = timetable.elapsed_s
-        self._restarted |= self._round.restarted
+        is_unreachable = self._node_monitor.is_unreachable
+        monitor = RoundMonitor(self._scenario, instance, self._participants, self._network, timetable, is_unreachable)
+        self._round = monitor
+        reports = monitor.run()
+        self._injector.review([*monitor.reported.values()])
+        self._stalls |= dict.fromkeys(monitor.stalls.losses())
+        # The run may end here. Otherwise the next round's reset finds a dead actor, and this call would only slow it.
+        is_complete = all(report.has_finished or report.stopped for report in reports)
+        if instance == self._scenario.rounds or not is_complete:
+            self._participants.check_memories(is_unreachable)
         traces, why_no_trace = self._collect_traces(parties)
-        effects = [each.effects for each in traces]
-        dead_memories = self._dead_memories(began_s)
-        uncounted = len(self._round.uncounted)
-        return RoundRecord(reports, effects, dead_memories, why_no_trace, self._round.came_to_rest, uncounted)
+        return RoundRecord(
+            reports,
+            effects=[each.effects for each in traces],
+            dead_memories=self._dead_memories(began_s),
+            why_no_trace=why_no_trace,
+            was_over=monitor.was_over,
+            came_to_rest=monitor.rest.is_at_rest,
+            uncounted=len(monitor.uncounted),
+            losses=self._losses(),
+        )
+
+    def _losses(self) -> list[str]:
+        away = self._node_monitor.were_unreachable
+        nodes = [f"node{number} was unreachable" for number, node in enumerate(self._nodes) if node in away]
+        return [*nodes, *self._participants.losses, *self._stalls]
 
     def _collect_traces(self, parties: Sequence[Participant]) -> tuple[list[ActorTrace], str]:
         """Return the traces of the actors that began the round, or else the reason why the round has no trace."""
@@ -111,7 +116,7 @@ class CoordinatorHost:
         if self._participants.uses_verbs:
             return [], "over verbs, the order of the operations on a memory is unknown; use another --transport"
         lost = "an actor was lost or did not answer, and its events are missing"
-        silent = {*self._participants.processes} - {*self._round.reporters}
+        silent = ({*self._participants.processes} - self._round.reported.keys()) | self._round.interrupted
         if any(party in silent or self._node_monitor.is_unreachable(party.node) for party in parties):
             return [], lost
         try:
@@ -137,32 +142,7 @@ class CoordinatorHost:
         if self._round is None:
             return self._participants.activity
         alive = set(range(self._scenario.n)) - self._participants.dead_processes - self._scenario.byzantine().keys()
-        return "running the surviving processes", len(self._round.settled & alive), len(alive)
-
-    def circumstances(self) -> list[str]:
-        """Return what, apart from the protocol, may have kept the last round from deciding."""
-        found = [text for number, node in enumerate(self._nodes) if (text := self._describe_losses(number, node))]
-        if self._round is not None and self._round.had_slow_actor:
-            found.append(f"an actor was too slow or paused, so {MAY_NEED_TIME}")
-        elif self._round is not None and self._round.was_busy_at_timeout:
-            found.append(f"messages were still arriving at the timeout, so {MAY_NEED_TIME}")
-        return found
-
-    def _describe_losses(self, number: int, node: str) -> str:
-        """Name the members of a node's lost actors, unless the node has only had planned crashes of some of them."""
-        is_away = self._node_monitor.is_unreachable(node)
-        is_lost = {
-            f"{letter}{member}": is_away or not party.alive
-            for letter, parties in (("p", self._participants.processes), ("m", self._participants.memories))
-            for party in parties
-            if party.node == node
-            for member in party.members
-        }
-        lost = [name for name in is_lost if is_lost[name]]
-        planned = {fault.party for fault in self._scenario.faults if isinstance(fault, Crash)}
-        if not lost or (planned.issuperset(lost) and len(lost) < len(is_lost)):
-            return ""
-        return f"node{number} has lost {list_parties(lost)}"
+        return "running the surviving processes", len(self._round.finished & alive), len(alive)
 
     def _reset_memories(self, instance: int) -> None:
         """Reset every live memory for a new instance. Treat a memory that does not respond in time as crashed.
@@ -200,11 +180,9 @@ class CoordinatorHost:
         return sorted(self._participants.dead_processes), sorted(self._participants.dead_memories)
 
     def never_struck(self) -> list[Fault]:
-        """Return the planned faults that have not occurred yet."""
+        """Return the planned faults that have not struck yet."""
         assert self._injector is not None
-        restarts = [fault for fault in self._restarts if fault not in self._restarted]
-        cuts = [cut for cut in self._network.partitions if cut.at > self._lasted_s]
-        return [*self._injector.never_struck(self._lasted_s), *restarts, *cuts]
+        return self._injector.never_struck()
 
     def close(self) -> None:
         """Stop all actors of the run and remove its files."""

@@ -17,6 +17,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from rayrdma.actors.laboratory.host.process_group import ProcessGroup
+from rayrdma.actors.laboratory.reports import Progress
 from rayrdma.actors.laboratory.wiring import Peer, Wiring
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.errors import EnvironmentProblem
@@ -79,7 +80,7 @@ class GroupRun:
 
     def _participate(self, loop: ProcessGroup, timeout: float) -> Value:
         threading.Thread(target=self._run, args=(loop, timeout), name=self._protocol.name, daemon=True).start()
-        loop.settled(INSTANCE)
+        loop.await_progress(INSTANCE, Progress())  # returns at the decision, whatever the protocol does afterwards
         report = loop.report(self._rank)
         if not report.decided:
             raise self._timeout_error(report.waiting_for)
@@ -123,7 +124,6 @@ class GroupRun:
         For a Byzantine protocol, first wait until every member has published its public key.
         """
         loop = ProcessGroup(wiring, [self._rank], "")
-        loop.awaits_return = False  # `decide` returns at the decision, whatever the protocol does afterwards
         for memory in range(self._memories):
             loop.connections.add_segment(memory, wiring.segment_path(memory))
         self._publish("key", loop.as_peer().keys[self._rank])

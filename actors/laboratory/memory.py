@@ -24,13 +24,13 @@ from rayrdma.actors.laboratory.open_files import reserve_files
 from rayrdma.actors.laboratory.participant_actor import ParticipantHost
 from rayrdma.actors.laboratory.tracing.effects import EffectLog, NumberedProxy
 from rayrdma.actors.laboratory.wiring import ActorTrace, Wiring
-from rayrdma.actors.process.live_process import CrashCountdown, kill_this_process
+from rayrdma.actors.process.live_process import CrashCountdown
 from rayrdma.actors.replicated.common import background_failures
 from rayrdma.laboratory.faults.plan import After, Crash
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.operations import OPERATION_NAMES
 from rayrdma.model.regions import Region
-from rayrdma.transports.connection import Connection
+from rayrdma.transports.connection import PENDING, Connection
 from rayrdma.transports.multiplex import BatchService, max_batch_bytes
 from rayrdma.transports.ray_channel import ChannelServer, make_channel, unlink_orphaned_semaphores, unlink_semaphores
 from rayrdma.transports.service import MemoryService, as_bytes
@@ -62,8 +62,8 @@ class CountedService(MemoryService):
     def carry_out(self, request: FrameRequest) -> Any:
         with self._lock:
             answer = super().carry_out(request)
-            self._crash_countdown.count(OPERATION_NAMES[request.kind])
-        return answer
+            has_crashed = self._crash_countdown.count(OPERATION_NAMES[request.kind])
+        return PENDING if has_crashed else answer  # as in the simulator, the last operation takes effect unanswered
 
 
 class MemoryHost(ParticipantHost):
@@ -77,11 +77,9 @@ class MemoryHost(ParticipantHost):
         self._segments: dict[int, Segment] = {}
         self._crashed: set[int] = set()
         self._effects = EffectLog(tempfile.TemporaryFile()) if wiring.is_traced else None  # noqa: SIM115
-        gets_signals = wiring.gets_signals(numbers)
-        self._crash_countdowns = {
-            number: CrashCountdown(None, kill_this_process if gets_signals else partial(self.crash, [number]))
-            for number in numbers
-        }
+        self._crashed_by_count: set[int] = set()
+        self._has_new_crash = threading.Event()
+        self._crash_countdowns = {each: CrashCountdown(None, partial(self._crash_by_count, each)) for each in numbers}
         for fault in wiring.scenario.faults:
             if isinstance(fault, Crash) and fault.memory in self._crash_countdowns and isinstance(fault.at, After):
                 self._crash_countdowns[fault.memory].crash_after = fault.at
@@ -172,7 +170,7 @@ class MemoryHost(ParticipantHost):
             memory.reset(instance)
 
     def crash(self, numbers: Collection[int]) -> None:
-        """Crash some memories without killing the actor, which hosts others. They never respond again."""
+        """Crash some memories. They never respond again, whether or not the actor is killed afterwards."""
         self._crashed.update(numbers)
         for number in numbers:
             if number in self._registered:
@@ -187,15 +185,27 @@ class MemoryHost(ParticipantHost):
             if number in self._crashed:
                 service.close()
 
-    def crashed(self) -> set[int]:
-        """Return the memories that have crashed within this actor."""
-        return self._crashed.copy()
+    def _crash_by_count(self, number: int) -> None:
+        self.crash([number])
+        self._crashed_by_count.add(number)
+        self._has_new_crash.set()
+
+    def crashed_by_count(self) -> set[int]:
+        """Return the memories that have crashed at their planned operations."""
+        with self._operation_lock:  # an operation may be about to crash its memory
+            return self._crashed_by_count.copy()
+
+    def hold(self) -> set[int]:
+        """Block until another memory has crashed at its planned operation, and return all that have."""
+        self._has_new_crash.wait()
+        self._has_new_crash.clear()
+        return self.crashed_by_count()
 
     def traced(self) -> ActorTrace:
         """Return what a traced round has recorded here."""
         assert self._effects is not None
         with self._operation_lock:  # an operation may be about to crash its memory
-            return ActorTrace(self._effects.entries(), crashed_memories=self.crashed())
+            return ActorTrace(self._effects.entries(), crashed_memories=self._crashed.copy())
 
     def accept(self, host: int, requests: Any, reader: Any, node: str) -> Any:
         """Serve one host's requests from the channel ``requests``, and return the channel for the replies."""

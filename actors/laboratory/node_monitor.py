@@ -26,6 +26,7 @@ class NodeMonitor:
         nodes: the Ray node ids to monitor. The local node is skipped.
     Attributes:
         has_other_nodes: whether there is any node to monitor besides the local one.
+        were_unreachable: the nodes that have been unreachable at any time.
     """
 
     def __init__(self, nodes: Collection[str]) -> None:
@@ -36,6 +37,7 @@ class NodeMonitor:
         self._missed: Counter[str] = Counter()
         self._closed = threading.Event()
         self.has_other_nodes = bool(self._nodes)
+        self.were_unreachable: set[str] = set()
 
     def watch(self) -> None:
         """Start one probing thread per node."""
@@ -44,7 +46,10 @@ class NodeMonitor:
 
     def _probe(self, node: str) -> None:
         while not self._closed.wait(PROBE_INTERVAL_S):
-            self._missed[node] = 0 if is_node_reachable(self._nodes[node], PROBE_TIMEOUT_S) else self._missed[node] + 1
+            missed = 0 if is_node_reachable(self._nodes[node], PROBE_TIMEOUT_S) else self._missed[node] + 1
+            if missed >= MAX_MISSED_PROBES:
+                self.were_unreachable.add(node)
+            self._missed[node] = missed
 
     def is_unreachable(self, node: str, misses: int = MAX_MISSED_PROBES) -> bool:
         """Return whether the last ``misses`` probes of the node all failed."""

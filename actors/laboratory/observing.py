@@ -5,20 +5,23 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from operator import attrgetter
+from operator import attrgetter, itemgetter
 from typing import Any
 
 from rayrdma.actors.laboratory.by_value import load_result
 from rayrdma.actors.laboratory.ledger import count_costs
+from rayrdma.actors.laboratory.reports import InstanceReport
 from rayrdma.actors.laboratory.tracing.effects import order_effects
 from rayrdma.actors.laboratory.tracing.merge import merge_trace
-from rayrdma.actors.laboratory.wiring import InstanceReport
-from rayrdma.laboratory.checks.observation import Observation
+from rayrdma.laboratory.checks.ending import is_over
+from rayrdma.laboratory.checks.observation import Holdup, Observation
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.trace import Crashed, Decided, Event, TookEffect
 
 NOT_TRACED = "a run on Ray needs --trace for this"
 STILL_RUNNING = "the round on Ray was ended while processes were still waiting; use --engine sim"
+CLOCK_ERROR_NS = 1_000_000
+"""Decisions on different nodes that are closer than this may have happened in either order."""
 
 
 @dataclass(frozen=True)
@@ -29,16 +32,20 @@ class RoundRecord:
         effects: the entries of each actor's `EffectLog`.
         dead_memories: the earliest time of each memory's crash, in seconds since the start of the round.
         why_no_trace: the reason why no trace can be built, or an empty string if one can.
-        came_to_rest: whether the round was followed until its processes, which go on after deciding, were idle.
+        was_over: whether the coordinator ended the round because it was over.
+        came_to_rest: whether it has proved that the processes that had not returned would take no further step.
         uncounted: the number of correct processes whose costs were lost with their actors.
+        losses: as in `Observation`.
     """
 
     reports: Sequence[InstanceReport]
     effects: Sequence[Sequence[int]] = ()
     dead_memories: Mapping[int, float] = field(default_factory=dict)
     why_no_trace: str = NOT_TRACED
+    was_over: bool = False
     came_to_rest: bool = False
     uncounted: int = 0
+    losses: Sequence[str] = ()
 
 
 def observe(scenario: Scenario, record: RoundRecord) -> Observation:
@@ -52,25 +59,25 @@ def observe(scenario: Scenario, record: RoundRecord) -> Observation:
     own_events = [event for log in logs.values() for event in log] if trace is None else trace
     log = sorted(_of_correct_processes(own_events, byzantine), key=attrgetter("time"))
     unknown = dict.fromkeys(("trace", "log"), record.why_no_trace) if trace is None else {}
-    ended = record.came_to_rest or not any(report.waiting_for for report in alive)
+    present = [report for report in alive if not report.absent]
+    at_rest = record.came_to_rest or all(report.has_returned for report in present)
+    holdup = _find_holdup(scenario, record, present, at_rest)
+    waits = {report.process: report.waiting_for for report in present if not report.has_finished or report.holdup}
+    ended = at_rest and holdup is None and len(present) == len(alive)
     if not ended:
         unknown["survivors"] = STILL_RUNNING
     has_survivors = ended and 2 * len(record.dead_memories) < scenario.memories
-    unharmed = {report.process for report in reports if not (report.stopped or report.restarted)}
+    unharmed = {report.process for report in reports if not (report.stopped or report.restarts)}
     return Observation(
         protocol=scenario.protocol,
         n=scenario.n,
         memories=scenario.memories,
         regions=scenario.regions(),
         inputs=scenario.inputs,
-        decisions=[each for each in log if type(each) is Decided] if scenario.protocol.clients else _decisions(correct),
-        undecided={
-            report.process: report.waiting_for or "nothing"
-            for report in alive
-            if not (report.settled or report.absent or report.restarted)
-        },
+        decisions=_decisions(correct),
+        undecided=waits if at_rest and holdup is None else {},
         absent={report.process: report.absent for report in alive if report.absent},
-        finished=frozenset(report.process for report in alive if report.settled),
+        finished=frozenset(report.process for report in alive if report.has_finished),
         trace=trace,
         byzantine=frozenset(byzantine),
         survivors=frozenset(report.process for report in alive if has_survivors),
@@ -86,14 +93,32 @@ def observe(scenario: Scenario, record: RoundRecord) -> Observation:
         ended=ended,
         live=True,
         unknown=unknown,
+        losses=record.losses,
+        holdup=holdup,
+        late={} if holdup is None else waits,
         _count_costs=partial(count_costs, [each.spending for each in correct if each.spending], record.uncounted),
     )
+
+
+def _find_holdup(
+    scenario: Scenario, record: RoundRecord, present: Sequence[InstanceReport], at_rest: bool
+) -> Holdup | None:
+    """Return why a round has no final outcome, or None if it has one."""
+    # These come first. Even a round that was over lacks what such a process has done or would have done.
+    for holdup in Holdup.OWN_CODE, Holdup.SLOW_ACTOR:
+        if any(report.holdup is holdup for report in present):
+            return holdup
+    all_finished = all(report.has_finished for report in present)
+    # The reports of the last actors can show that a round is over before the coordinator has ended it.
+    if record.was_over or is_over(scenario.protocol, at_rest=at_rest, all_finished=all_finished):
+        return None
+    return Holdup.STILL_ACTIVE
 
 
 def _build_trace(scenario: Scenario, logs: Mapping[int, Sequence[Event]], record: RoundRecord) -> tuple[Event, ...]:
     # No actor was lost, so a process without a log had crashed before the round.
     every = {process: logs.get(process, [Crashed(0.0, "process", process)]) for process in range(scenario.n)}
-    returned = {report.process for report in record.reports if not (report.waiting_for or report.stopped)}
+    returned = {report.process for report in record.reports if report.has_returned and not report.stopped}
     return tuple(merge_trace(scenario, every, order_effects(record.effects), record.dead_memories, returned))
 
 
@@ -104,17 +129,17 @@ def _of_correct_processes(events: Sequence[Event], byzantine: Mapping[int, objec
 
 
 def _decisions(reports: Sequence[InstanceReport]) -> list[Decided]:
-    """Return the decisions in order, followed by those from before a restart that their process has not repeated."""
-    final = [
-        Decided(report.seconds, report.process, report.value, report.depth)
-        for report in sorted(reports, key=attrgetter("order"))
-        if report.decided
-    ]
-    earlier = []
-    for report in reports:
-        values = [report.value] if report.decided else []
-        for decided in report.earlier:
-            if decided.value not in values:
-                values.append(decided.value)
-                earlier.append(decided)
-    return final + earlier
+    """Return all decisions in the order in which they were made."""
+    timed = [(_origin_ns(report) + at_ns, event) for report in reports for at_ns, event in report.decisions]
+    timed.sort(key=itemgetter(0))
+    if timed and any(map(_origin_ns, reports)):
+        # The nodes' clocks may put a decision just before the one that caused it, which took fewer delays.
+        rivals = [each for each in timed if each[0] <= timed[0][0] + CLOCK_ERROR_NS and not each[1].slot]
+        first = min(rivals, key=lambda each: each[1].depth, default=timed[0])
+        timed.sort(key=lambda each: each is not first)
+    return [event for _, event in timed]
+
+
+def _origin_ns(report: InstanceReport) -> int:
+    """Return the start of the round at a process by the wall clock, or 0 if all processes share one start."""
+    return 0 if report.spending is None else report.spending.origin_ns

@@ -26,6 +26,7 @@ class ParticipantHost:
         node = ray.get_runtime_context().get_node_id()
         return {"pid": os.getpid(), "node": node, "host": host_identity(), "no_device": why_no_device()}
 
-    def hold(self) -> None:
+    def hold(self) -> set[int]:
         """Block forever. The pending call fails when the actor dies, which is how the coordinator detects that."""
         threading.Event().wait()
+        return set()

@@ -27,6 +27,7 @@ from rayrdma.actors.laboratory.process import ProcessActor
 from rayrdma.actors.laboratory.wiring import MemoryAddress, Wiring
 from rayrdma.clusters.placement import Group
 from rayrdma.laboratory.checks.registry import demands_trace
+from rayrdma.laboratory.faults.listing import list_parties
 from rayrdma.laboratory.faults.plan import After, Crash
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.transports.multiplex import max_batch_bytes
@@ -34,7 +35,9 @@ from rayrdma.transports.ray_channel import channel_bytes
 from rayrdma.transports.shm import Segment
 
 ACTOR_SETUP_TIMEOUT_S = 120.0
-CRASH_TIMEOUT_S = 5.0
+CRASH_TIMEOUT_S = 30.0
+"""How long a memory actor may take to confirm a crash, before it counts as lost."""
+CHECK_TIMEOUT_S = 5.0
 
 
 @dataclass(eq=False)
@@ -43,7 +46,7 @@ class Participant:
 
     Attributes:
         members: the ids of the processes or memories in the actor.
-        hold: a call that never returns, and fails when the actor dies.
+        hold: a call that fails when the actor dies, and returns only to report a memory's planned crash.
         node: the id of the actor's Ray node.
         host: the identity of the actor's host. Actors with the same value can share memory.
         no_device: the reason why the host has no usable RDMA device, or an empty string if it has one.
@@ -73,6 +76,8 @@ class Participants:
     Attributes:
         processes, memories: the actors that host the processes, and those that host the memories.
         dead_processes, dead_memories: the ids of the processes and of the memories that have crashed.
+        crashed_by_count: the memories whose actors have confirmed a crash at the planned operation.
+        losses: a line for each actor that has died with members whose crash was not planned.
         activity: the current stage of the set-up, how many actors have completed it, and how many must.
     """
 
@@ -92,6 +97,8 @@ class Participants:
         self.memories: list[Participant] = []
         self.dead_processes: set[int] = set()
         self.dead_memories: set[int] = set()
+        self.crashed_by_count: set[int] = set()
+        self.losses: list[str] = []
 
     def pids(self) -> dict[str, int]:
         """Return the PID of every live process and memory, keyed by names such as "p0" and "m0"."""
@@ -217,74 +224,90 @@ class Participants:
 
     # Crashes and shutdown
 
-    def crash_processes(self, party: Participant, numbers: Collection[int]) -> None:
-        """Record the planned crash of some processes, which their actor stops itself. Kill it if it is not needed."""
-        self.dead_processes.update(numbers)
-        if self._may_kill(party, numbers):
-            self._kill(party)
-
-    def crash_memories(self, party: Participant, numbers: Collection[int]) -> None:
-        """Crash some memories of an actor, so that they never respond again. Kill it if it is not needed."""
-        for number in numbers:
-            self._mark_crashed(number)
-        if self._may_kill(party, numbers):
-            self._kill(party)
-        elif party.id not in self._segments and party.alive:
-            with contextlib.suppress(RayActorError, GetTimeoutError):  # a lost actor must not hold up later faults
+    def crash_memories(self, party: Participant, numbers: Collection[int]) -> list[int]:
+        """Crash some memories of an actor, and return those that this has stopped. They never respond again."""
+        numbers = [number for number in numbers if number not in self.dead_memories]
+        # On another node, `ray.kill` returns long before the actor has died. The actor therefore stops them first.
+        if numbers and party.id not in self._segments:
+            try:
                 ray.get(party.actor.crash.remote(numbers), timeout=CRASH_TIMEOUT_S)
+            except (RayActorError, GetTimeoutError):
+                self.mark_lost(party)
+                return []
+        self._record_crashes(party, numbers)
+        return [*numbers]
 
-    def _may_kill(self, party: Participant, crashing: Collection[int]) -> bool:
-        return len(crashing) == len(party.members) and not self._wiring.is_traced
+    def _record_crashes(self, party: Participant, numbers: Collection[int]) -> None:
+        with self._lock:
+            if not self._closed:  # otherwise the segments are no longer mapped
+                self._mark_crashed(numbers)
+                self.kill_if_unneeded(party)
 
-    def gets_signals(self, process: int) -> bool:
-        """Return whether a process is paused by signals, and not by its actor."""
-        return self._wiring.gets_signals(self.process(process).members)
+    def _mark_crashed(self, numbers: Collection[int]) -> None:
+        """Record crashes of memories. Also mark their shm segments, which would stay usable without the actor."""
+        for number in numbers:
+            if number in self._segments:
+                self._segments[number].crash(ALL_INSTANCES)
+            self.dead_memories.add(number)
 
-    def _mark_crashed(self, number: int) -> None:
-        """Record a memory's crash. Also mark its shm segment, which would stay usable without the actor."""
-        self.dead_memories.add(number)
-        if number in self._segments:
-            self._segments[number].crash(ALL_INSTANCES)
+    def kill_if_unneeded(self, party: Participant) -> bool:
+        """Kill an actor if all its members have crashed and it holds no trace. Return whether it is dead."""
+        if party.alive and not self._survivors(party) and not self._wiring.is_traced:
+            self.kill(party)
+        return not party.alive
 
-    def _kill(self, party: Participant) -> None:
-        self.signal(party, signal.SIGKILL)
-        party.alive = False
+    def _survivors(self, party: Participant) -> list[int]:
+        dead = self.dead_memories if party in self.memories else self.dead_processes
+        return [member for member in party.members if member not in dead]
+
+    def kill(self, party: Participant) -> None:
+        """Kill an actor with SIGKILL, or through Ray if it is on another host."""
+        was_alive, party.alive = party.alive, False
+        if was_alive and party.host == self._host:
+            _signal(party.pid, signal.SIGKILL)
         ray.kill(party.actor)
 
-    def signal(self, party: Participant, number: signal.Signals) -> None:
-        """Send an OS signal to an actor's process, on this or another host. Do nothing if the actor is dead."""
-        if not party.alive:
-            return
-        if party.host == self._host:
-            _signal(party.pid, number)
-        elif number != signal.SIGKILL:  # SIGKILL needs no remote task, because `_kill` also calls ray.kill
-            on_node = NodeAffinitySchedulingStrategy(party.node, soft=False)
-            ray.get(ray.remote(num_cpus=0)(_signal).options(scheduling_strategy=on_node).remote(party.pid, number))
-
     def mark_lost(self, party: Participant) -> None:
-        """Kill an unresponsive actor and mark its members as crashed. The kill ensures that they cannot act later."""
+        """Record the loss of an unresponsive actor's members, and kill it so that they cannot act later."""
         with self._lock:
             if self._closed:
                 return
-            self._kill(party)
+            self.kill(party)
+            if not (lost := self._survivors(party)):  # all had crashed as planned, or the loss is known
+                return
+            # Record the loss first. A round may end as soon as it learns of the deaths.
+            names = [f"{'m' if party in self.memories else 'p'}{member}" for member in lost]
+            self.losses.append(f"node{self._nodes.index(party.node)} has lost {list_parties(names)}")
             if party in self.memories:
-                for number in party.members:
-                    self._mark_crashed(number)
+                self._mark_crashed(lost)
             else:
-                self.dead_processes.update(party.members)
+                self.dead_processes.update(lost)
 
     def watch(self) -> None:
         """Record each actor's death, whatever caused it. Return when all actors are dead or `close` is called."""
         holds = {party.hold: party for party in self.processes + self.memories}
-        waiting = list(holds)
-        while waiting and not self._closed:
-            done, waiting = ray.wait(waiting, num_returns=1, timeout=1)
-            for hold in done:
+        while holds and not self._closed:
+            for hold in ray.wait([*holds], num_returns=1, timeout=1)[0]:
+                party = holds.pop(hold)
                 with contextlib.suppress(RayTaskError):
-                    try:
-                        ray.get(hold)
-                    except RayActorError:
-                        self.mark_lost(holds[hold])
+                    self._take_counted_crashes(party, hold)
+                    if party.alive and not self._closed:
+                        holds[party.actor.hold.remote()] = party
+
+    def check_memories(self, away: Callable[[str], bool]) -> None:
+        """Ask every memory actor for its crashes, because `watch` learns of crashes and deaths only after a while."""
+        parties = [party for party in self.memories if party.alive and not away(party.node)]
+        calls = {party.actor.crashed_by_count.remote(): party for party in parties}
+        for call in ray.wait([*calls], num_returns=len(calls), timeout=CHECK_TIMEOUT_S)[0]:
+            self._take_counted_crashes(calls[call], call)
+
+    def _take_counted_crashes(self, party: Participant, call: Any) -> None:
+        try:
+            numbers = ray.get(call)
+        except RayActorError:
+            return self.mark_lost(party)
+        self.crashed_by_count |= numbers
+        self._record_crashes(party, numbers)
 
     def close(self, away: Callable[[str], bool]) -> None:
         """Stop all actors, and wait briefly for those on this host to exit.

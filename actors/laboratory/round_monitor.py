@@ -1,16 +1,16 @@
-"""Follows one round on all process actors, ends it when no process is awaited any more, and collects the reports.
+"""Follows one round on all process actors, ends it when it is over or has timed out, and collects the reports.
 
-A round does not wait for a process that is Byzantine, has crashed or restarted, is on an unreachable node, or is cut
-off from every process that has decided. If the protocol's own checks must see what its processes do after deciding, the
-round lasts until they have been idle for a whole interval between two requests for their status.
+`is_over` says when a round is over. It is at rest when all live, correct processes have returned, or when the
+`RestDetector` has proved that none will take another step. A round does not wait for a process on an unreachable node,
+or for one that a partition cuts off from all that have finished. The last round waits for a restart, and for the end of
+a partition, if that comes before its timeout. An earlier round leaves them to the next one.
 """
 
 from __future__ import annotations
 
-import math
 import time
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
 
@@ -18,11 +18,14 @@ import ray
 from ray.exceptions import RayActorError
 
 from rayrdma.actors.laboratory.participants import Participant, Participants
-from rayrdma.actors.laboratory.wiring import ACTORS_ANSWER, FIRST_TURN, HostStatus, InstanceReport
+from rayrdma.actors.laboratory.reports import HostReport, HostStatus, InstanceReport, Progress, fingerprint
+from rayrdma.actors.laboratory.rest import RestDetector, Wave
+from rayrdma.actors.laboratory.stalls import StallDetector
+from rayrdma.actors.laboratory.timetable import Timetable
 from rayrdma.actors.process.omega import HANG_TIMEOUT_S
-from rayrdma.laboratory.checks.registry import must_come_to_rest
+from rayrdma.laboratory.checks.ending import is_over
+from rayrdma.laboratory.checks.observation import Holdup
 from rayrdma.laboratory.faults.network import Network
-from rayrdma.laboratory.faults.plan import Restart
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.errors import NotGivingWay
 
@@ -30,7 +33,12 @@ REPORT_GRACE_S = 5.0
 """The extra time, after a round's timeout, that the coordinator waits for an actor's report."""
 STATUS_INTERVAL_S = 0.2
 """A shorter round costs no request for a status."""
-RECENT_S = 2.0
+PROBE_INTERVAL_S = 0.03
+"""The interval between statuses while a round seems to be at rest."""
+STUCK_S = 2.0
+"""After the timeout, a turn that has lasted so long is taken never to end."""
+KILL_TIMEOUT_S = 1.0
+"""How long the kill of a crashed actor waits for its last messages to arrive. A stopped receiver confirms none."""
 
 
 @dataclass
@@ -38,33 +46,34 @@ class RunningHost:
     """A process actor that has not reported yet.
 
     Attributes:
-        awaited: its processes that the round is waiting for.
+        is_followed: whether it has been asked to announce its ``progress``.
         heard_at: the monotonic time of its latest ``status``.
         stuck_s: how long its current turn has lasted. This counts statuses, so it omits a pause of the whole actor.
-        idle_since: the time of the first in the latest series of statuses between which its processes did nothing.
+        is_interrupted: whether it has been asked to report in the middle of that turn.
     """
 
     party: Participant
-    awaited: set[int]
+    progress: Progress = field(default_factory=Progress)
+    is_followed: bool = False
     status: HostStatus | None = None
     heard_at: float = 0.0
     is_asked: bool = False
     stuck_s: float = 0.0
-    idle_since: float = math.inf
+    is_interrupted: bool = False
 
 
 class RoundMonitor:
     """The coordinator's side of one round.
 
     Args:
-        clock: returns the seconds since the start of the run.
+        timetable: the coordinator's timed faults, and the clock of the run.
         is_unreachable: takes the id of a Ray node.
 
     Attributes:
-        settled: the correct processes that are known to have decided, or to have no work left.
-        restarted: the restarts that have been reported.
-        reporters: the actors that have delivered their reports.
-        came_to_rest: whether the round was ended because all processes were idle.
+        finished: the correct processes that are known to have finished.
+        reported: the report of each actor that has delivered one.
+        interrupted: those of them that reported in the middle of a turn.
+        was_over: whether the round was over before its timeout.
         uncounted: the correct processes that were alive at the start, and whose actors have not reported.
     """
 
@@ -74,105 +83,113 @@ class RoundMonitor:
         instance: int,
         participants: Participants,
         network: Network,
-        clock: Callable[[], float],
+        timetable: Timetable,
         is_unreachable: Callable[[str], bool],
     ) -> None:
         self._scenario = scenario
         self._instance = instance
         self._participants = participants
         self._network = network
-        self._clock = clock
+        self._timetable = timetable
         self._is_unreachable = is_unreachable
         self._byzantine = set(scenario.byzantine())
+        self._is_last = instance >= scenario.rounds
         self._hosts: dict[int, RunningHost] = {}
         self._calls: dict[Any, tuple[RunningHost, Callable[[RunningHost, Any], None]]] = {}
         self._reports: list[InstanceReport] = []
-        self._timeout_at = time.monotonic() + scenario.timeout
-        self._last_delivery_at = 0.0
-        self.settled: set[int] = set()
-        self.restarted: set[Restart] = set()
-        self.reporters: list[Participant] = []
-        self.came_to_rest = False
-        self._must_rest = must_come_to_rest(scenario.protocol)
-        self._last_report_at = 0.0
+        self._departed = Progress(True, True)  # of the hosts that have reported
+        self._dying: dict[Participant, float] = {}  # the time at which each crashed actor is killed at the latest
+        self._cut_off: set[int] = set()
+        self._wave: dict[int, HostStatus] = {}
+        self._wave_at = time.monotonic()
+        self._poll_at = time.monotonic() + STATUS_INTERVAL_S
+        self._timeout_s = timetable.elapsed_s + scenario.timeout  # by the clock of the run
         self._began_ns = time.time_ns()
+        self.rest = RestDetector()
+        self.stalls = StallDetector()
+        self.finished: set[int] = set()
+        self.reported: dict[Participant, HostReport] = {}
+        self.interrupted: set[Participant] = set()
+        self.was_over = False
         self.uncounted = set(range(scenario.n)) - participants.dead_processes - self._byzantine
 
     def run(self) -> list[InstanceReport]:
-        """Run the round, and return the reports of the processes whose actors have survived.
+        """Run the round, and return the reports of the processes whose actors were not lost.
 
         Raises:
             NotGivingWay: the code of one process has held up the others of its actor.
         """
         self._start()
-        cut_off = None
-        poll_at = time.monotonic() + STATUS_INTERVAL_S
-        while self._hosts and time.monotonic() < self._timeout_at + REPORT_GRACE_S:
-            if cut_off is None:
-                cut_off = self._end_if_complete()
-            self._handle_next_result(max(0.0, poll_at - time.monotonic()))
-            if time.monotonic() >= poll_at:
+        is_ended = False
+        while self._hosts and self._timetable.elapsed_s < self._timeout_s + REPORT_GRACE_S:
+            if not is_ended:
+                is_ended = self._end_if_due()
+            self._handle_next_result(max(0.0, self._poll_at - time.monotonic()))
+            self._kill_crashed_actors()
+            if time.monotonic() >= self._poll_at:
                 self._poll()
-                poll_at = time.monotonic() + STATUS_INTERVAL_S
+        for party in self._dying:
+            self._participants.kill_if_unneeded(party)
         for host in self._hosts.values():
-            self._reports += self._timeout_reports(host)
+            _check_gives_way(host, STUCK_S)
+            self._reports += self._placeholders(host.party, holdup=Holdup.SLOW_ACTOR)
         return [
             replace(report, absent="was cut off")
-            if report.process in (cut_off or ()) and not (report.settled or report.stopped)
+            if report.process in self._cut_off and not (report.has_finished or report.stopped)
             else report
             for report in sorted(self._reports, key=lambda report: report.process)
         ]
-
-    @property
-    def was_busy_at_timeout(self) -> bool:
-        """Whether messages were still being delivered shortly before the round's timeout."""
-        return self._last_delivery_at > self._timeout_at - min(RECENT_S, self._scenario.timeout / 2)
-
-    @property
-    def had_slow_actor(self) -> bool:
-        """Whether a correct process was still waiting for its actor at the round's timeout."""
-        present = (each for each in self._reports if not (each.absent or each.stopped))
-        correct = (each for each in present if each.process not in self._byzantine)
-        return any(each.waiting_for in (FIRST_TURN, ACTORS_ANSWER) for each in correct)
 
     def _start(self) -> None:
         # Start p0 last: it is the initial leader, and the start-up of the others would slow it down.
         for party in reversed(self._participants.processes):
             if party.alive and self._is_unreachable(party.node):
-                self._reports += self._unreachable_reports(party)
+                self._give_up(party)
             elif party.alive:
-                self._hosts[party.id] = RunningHost(party, {*party.members} - self._byzantine)
+                self._hosts[party.id] = RunningHost(party)
         began = time.perf_counter_ns()  # read once, so that all traces have the same time origin
         gone = self._gone()
         for host in self._hosts.values():
             call = host.party.actor.run_round.remote(self._instance, self._scenario.timeout, began, gone)
-            self._calls[call] = host, self._on_reports
-        may_linger = self._scenario.protocol.goes_on or self._participants.dead_memories or self._network.partitions
-        for host in self._hosts.values():
-            # Any other actor returns as soon as its processes and their operations are done.
-            if may_linger or not self._byzantine.isdisjoint(host.party.members):
-                self._calls[host.party.actor.settled.remote(self._instance)] = host, self._on_settled
+            self._calls[call] = host, self._on_report
+        # Otherwise each actor reports as soon as its processes and their operations are done, which saves a call.
+        if self._scenario.protocol.goes_on or self._scenario.faults or self._participants.dead_memories:
+            for host in self._hosts.values():
+                self._follow(host)
 
     def _gone(self) -> list[int]:
         return [party.id for party in self._participants.processes if party.id not in self._hosts]
 
-    def _end_if_complete(self) -> set[int] | None:
-        """End the round if all awaited processes are cut off, and return those. Otherwise return None."""
-        awaited = {process for host in self._hosts.values() for process in host.awaited}
-        if awaited and not self._network.separates(awaited, self.settled, self._clock()):
-            return None
-        if self._must_rest and not awaited:
-            self.came_to_rest = self._is_at_rest()
-            if not self.came_to_rest:
-                return None
+    # The end of the round
+
+    def _end_if_due(self) -> bool:
+        """End the round if it is over or has timed out, and return whether it has been ended."""
+        progress = [self._departed, *(host.progress for host in self._hosts.values())]
+        at_rest = self.rest.is_at_rest or all(each.has_returned for each in progress)
+        all_finished = all(each.has_finished for each in progress)
+        self.was_over = is_over(self._scenario.protocol, at_rest=at_rest, all_finished=all_finished)
+        if not self.was_over and self._network:
+            self._cut_off = self._find_cut_off()
+            self.was_over = bool(self._cut_off)
+        if not self.was_over and self._timetable.elapsed_s < self._timeout_s:
+            return False
         for host in self._hosts.values():
             host.party.actor.end_round.remote(self._instance)
-        return awaited
+        return True
 
-    def _is_at_rest(self) -> bool:
-        """Return whether all actors were idle during one common interval, after the last of the others had left."""
-        since = max(self._last_report_at, *(host.idle_since for host in self._hosts.values()))
-        return all(host.heard_at > since + STATUS_INTERVAL_S / 2 for host in self._hosts.values())
+    def _find_cut_off(self) -> set[int]:
+        """Return the unfinished processes if all of them are cut off and the round does not wait, or else none."""
+        unfinished: set[int] = set()
+        for host in self._hosts.values():
+            if not host.progress.has_finished:
+                is_known = host.status is not None and host.status.instance == self._instance
+                unfinished.update(host.status.unfinished if host.status and is_known else host.party.members)
+        unfinished -= self._byzantine | self._participants.dead_processes
+        times = [self._timetable.elapsed_s, *[self._timeout_s] * self._is_last]
+        is_cut_off = all(self._network.separates(unfinished, self.finished, at) for at in times)
+        return unfinished if is_cut_off and self._departed.has_finished else set()
+
+    # Responses
 
     def _handle_next_result(self, timeout: float) -> None:
         done, _ = ray.wait([*self._calls], num_returns=1, timeout=timeout)
@@ -181,75 +198,157 @@ class RoundMonitor:
             try:
                 result = ray.get(call)
             except RayActorError:
-                self._participants.mark_lost(host.party)
-                self._hosts.pop(host.party.id, None)
+                # An actor that has reported may be dead by plan. If not, the participants' own watch notices.
+                if self._hosts.pop(host.party.id, None) is not None:
+                    self._participants.mark_lost(host.party)
             else:
                 if host.party.id in self._hosts:
                     handle(host, result)
 
-    def _on_reports(self, host: RunningHost, reports: list[InstanceReport]) -> None:
-        del self._hosts[host.party.id]
-        self._reports += map(partial(self._align_clock, time.time_ns()), reports)
-        self.uncounted.difference_update(host.party.members)
-        self.reporters.append(host.party)
-        self._last_report_at = time.monotonic()
-        self.settled |= {each.process for each in reports if each.settled and not each.stopped} - self._byzantine
-        self._participants.dead_processes.update(each.process for each in reports if each.stopped)
-        self.restarted.update(fault for each in reports for fault in each.restarted)
+    def _follow(self, host: RunningHost) -> None:
+        host.is_followed = True
+        self._calls[host.party.actor.await_progress.remote(self._instance, host.progress)] = host, self._on_progress
+
+    def _on_progress(self, host: RunningHost, progress: Progress | None) -> None:
+        if progress is not None:  # otherwise the host has left the round, and its report is on the way
+            host.progress = progress
+            self._follow(host)
+
+    def _on_report(self, host: RunningHost, report: HostReport) -> None:
+        party = host.party
+        del self._hosts[party.id]
+        self.reported[party] = report
+        self._reports += map(partial(self._align_clock, time.time_ns()), report.processes)
+        self.uncounted.difference_update(party.members)
+        self._participants.dead_processes.update(report.crashed)
+        live = [each for each in report.processes if not each.stopped and each.process not in self._byzantine]
+        self.finished.update(each.process for each in live if each.has_finished)
+        self._departed = Progress(
+            self._departed.has_returned and all(each.has_returned for each in live),
+            self._departed.has_finished and all(each.has_finished for each in live),
+        )
+        if len(report.crashed) == len(party.members):
+            self._dying[party] = time.monotonic() + KILL_TIMEOUT_S
+
+    def _on_interrupted_report(self, host: RunningHost, report: HostReport) -> None:
+        self.interrupted.add(host.party)
+        self._on_report(host, report)
+        if self._dying.pop(host.party, None) is not None:  # even a traced actor, which could not run another round
+            self._participants.kill(host.party)
 
     def _align_clock(self, returned_ns: int, report: InstanceReport) -> InstanceReport:
         assert report.spending is not None
         return replace(report, spending=report.spending.within(self._began_ns, returned_ns))
 
-    def _on_settled(self, host: RunningHost, _: None) -> None:
-        host.awaited = set()
+    def _kill_crashed_actors(self) -> None:
+        """Kill the actors whose processes have all crashed, once what they had sent before has arrived."""
+        for party, deadline in [*self._dying.items()]:
+            sent = self.reported[party].sent
+            behind = [host for id, host in self._hosts.items() if sent.get(id, 0) > self._received(host, party)]
+            if behind and time.monotonic() < deadline:
+                for host in behind:
+                    self._request_status(host)
+            else:
+                del self._dying[party]
+                self._participants.kill_if_unneeded(party)
+
+    def _received(self, host: RunningHost, sender: Participant) -> int:
+        status = host.status
+        return status.received.get(sender.id, 0) if status is not None and status.instance == self._instance else 0
+
+    # Statuses
 
     def _poll(self) -> None:
         """Give up the actors on unreachable nodes, and request the status of the others."""
+        self._poll_at = time.monotonic() + STATUS_INTERVAL_S
         for host in [host for host in self._hosts.values() if self._is_unreachable(host.party.node)]:
             del self._hosts[host.party.id]
             host.party.actor.end_round.remote(self._instance)  # stops the round there if the node comes back
-            self._reports += self._unreachable_reports(host.party)
-        alive = self._scenario.n - len(self._participants.dead_processes)
+            self._give_up(host.party)
         for host in self._hosts.values():
-            if not host.is_asked:
-                host.is_asked = True
-                self._calls[host.party.actor.status.remote(self._instance, self._gone(), alive)] = host, self._on_status
+            self._request_status(host)
+            if not host.is_followed:
+                self._follow(host)
+
+    def _request_status(self, host: RunningHost) -> None:
+        if not host.is_asked:
+            host.is_asked = True
+            alive = self._scenario.n - len(self._participants.dead_processes)
+            call = host.party.actor.status.remote(self._instance, self._gone(), alive, self.rest.probe)
+            self._calls[call] = host, self._on_status
 
     def _on_status(self, host: RunningHost, status: HostStatus | None) -> None:
-        earlier = host.status
-        host.status = status
+        earlier, host.status = host.status, status
+        interval = min(time.monotonic() - host.heard_at, STATUS_INTERVAL_S)
         host.heard_at = time.monotonic()
         host.is_asked = False
         if status is None:
             return
         self._participants.dead_processes.update(status.crashed)
-        if status.instance == self._instance:
-            host.awaited &= status.awaited
-            self.settled |= status.settled - self._byzantine
-        if earlier is not None and status.delivered > earlier.delivered:
-            self._last_delivery_at = host.heard_at
-        if status.is_expecting or status.instance != self._instance:
-            host.idle_since = math.inf
-        elif earlier is None or earlier.activity != status.activity or host.idle_since == math.inf:
-            host.idle_since = host.heard_at
         is_same_turn = earlier is not None and status.current is not None and status.turns == earlier.turns
-        host.stuck_s = host.stuck_s + STATUS_INTERVAL_S if is_same_turn else 0.0
+        host.stuck_s = host.stuck_s + interval if is_same_turn else 0.0
         _check_gives_way(host, HANG_TIMEOUT_S)
+        if status.instance != self._instance:  # the host is still in an earlier round
+            return
+        self.finished |= status.finished
+        self._interrupt_if_stuck(host, status)
+        self._wave[host.party.id] = status
+        if self._wave.keys() >= self._hosts.keys():
+            self._examine_wave()
 
-    def _timeout_reports(self, host: RunningHost) -> Iterator[InstanceReport]:
-        """Yield placeholders for the processes of an actor that did not report in time."""
-        _check_gives_way(host, RECENT_S)
-        is_stuck = host.stuck_s >= RECENT_S and time.monotonic() < host.heard_at + RECENT_S
-        place = host.status.place if host.status is not None and is_stuck else None
-        return (InstanceReport.silent(process, place) for process in self._survivors(host.party))
+    def _interrupt_if_stuck(self, host: RunningHost, status: HostStatus) -> None:
+        """Fetch the report of an actor whose turn does not end, if it has crashed or the round has timed out."""
+        has_crashed = len(status.crashed) == len(host.party.members)
+        # With several processes, `_check_gives_way` raises an error instead.
+        has_timed_out = len(host.party.members) == 1 and self._timetable.elapsed_s > self._timeout_s
+        if (has_crashed or has_timed_out) and host.stuck_s >= STUCK_S and not host.is_interrupted:
+            host.is_interrupted = True
+            self._calls[host.party.actor.report_round.remote()] = host, self._on_interrupted_report
 
-    def _unreachable_reports(self, party: Participant) -> Iterator[InstanceReport]:
-        why = "is on a machine that does not answer"
-        return (InstanceReport.silent(process, None, why) for process in self._survivors(party))
+    def _examine_wave(self) -> None:
+        participants = self._participants
+        away = {id for party in participants.memories if self._is_unreachable(party.node) for id in party.members}
+        wave = Wave(
+            {id: self._wave[id] for id in self._hosts},
+            {party.id: report.sent for party, report in self.reported.items() if party.alive},
+            frozenset(participants.dead_memories.copy() | away),
+        )
+        self._wave = {}
+        self.stalls.examine(wave, min(time.monotonic() - self._wave_at, STATUS_INTERVAL_S))
+        self._wave_at = time.monotonic()
+        # A host that has left with running processes has timed out, so nobody knows what they would still do.
+        self.rest.examine(wave, not self._departed.has_returned or self._expects_fault(wave) or self._may_elect(wave))
+        if self.rest.probe is not None:
+            self._poll_at = min(self._poll_at, time.monotonic() + PROBE_INTERVAL_S)
 
-    def _survivors(self, party: Participant) -> list[int]:
-        return [process for process in party.members if process not in self._participants.dead_processes]
+    def _expects_fault(self, wave: Wave) -> bool:
+        statuses = wave.statuses.values()
+        if not (self._is_last or any(status.unfinished for status in statuses)):
+            return False  # the fault will strike a later round
+        return self._timetable.is_pending(self._timeout_s) or any(status.expects_fault for status in statuses)
+
+    def _may_elect(self, wave: Wave) -> bool:
+        """Return whether Omega's output may still change at some host."""
+        if not self._scenario.protocol.elects:
+            return False
+        now = self._timetable.elapsed_s
+        if any(cut.at < self._timeout_s and now < cut.until for cut in self._network.partitions):
+            return True
+        down = self._participants.dead_processes | {report.process for report in self._reports if report.absent}
+        expected = fingerprint([process for process in range(self._scenario.n) if process not in down])
+        return any(status.trusted != expected for status in wave.statuses.values())
+
+    # Actors that do not report
+
+    def _give_up(self, party: Participant) -> None:
+        self._reports += self._placeholders(party, absent="is on a machine that does not answer")
+
+    def _placeholders(
+        self, party: Participant, holdup: Holdup | None = None, absent: str = ""
+    ) -> Iterator[InstanceReport]:
+        for process in party.members:
+            if process not in self._participants.dead_processes:
+                yield InstanceReport(process, waiting_for="its actor to answer", holdup=holdup, absent=absent)
 
 
 def _check_gives_way(host: RunningHost, limit_s: float) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import threading
 import time
 from collections import deque
@@ -35,10 +36,19 @@ class Timetable:
         return -1.0 if self._started_at is None else time.monotonic() - self._started_at
 
     def _run(self) -> None:
-        for at, action in self._actions:
+        while self._actions:
+            at, action = self._actions[0]
             if self._closed.wait(max(0.0, at - self.elapsed_s)):
                 return
             action()
+            self._actions.popleft()  # only now, so that an action in progress is pending
+
+    def is_pending(self, before_s: float = math.inf) -> bool:
+        """Return whether an action that is planned before a time has not completed."""
+        try:
+            return self._actions[0][0] < before_s
+        except IndexError:  # the thread may remove the last one at any moment
+            return False
 
     def close(self) -> None:
         """Cancel the actions that have not run yet."""

@@ -30,7 +30,6 @@ from rayrdma.model.regions import ENCODE, Record, Region, Value
 from rayrdma.model.signatures import Identity, Signatures
 from rayrdma.model.tasks import Completion, Task
 from rayrdma.model.trace import (
-    Decided,
     Delivered,
     Event,
     Issued,
@@ -38,7 +37,6 @@ from rayrdma.model.trace import (
     Noted,
     Refused,
     Responded,
-    Restarted,
     Sent,
 )
 from rayrdma.model.waits import Change, Quorum, Sleep, Watch
@@ -48,7 +46,7 @@ from rayrdma.transports.tcp import TCP
 
 if TYPE_CHECKING:  # only the laboratory injects faults, so a replica does not load them
     from rayrdma.laboratory.faults.behaviour import Behaviour
-    from rayrdma.laboratory.faults.plan import After, Restart
+    from rayrdma.laboratory.faults.plan import After
 
 _encode_without_pieces = msgspec.msgpack.Encoder().encode
 
@@ -118,8 +116,8 @@ class CrashCountdown:
         self.counted = 0
         self._die = die
 
-    def count(self, operation: str) -> None:
-        """Count an operation if it is of the kind that the fault counts, and crash if the fault is now due."""
+    def count(self, operation: str) -> bool:
+        """Count an operation if it is of the kind that the fault counts. If the fault is due, crash and return True."""
         after = self.crash_after
         if after is not None and (
             after.operation == operation or (after.operation == "operation" and operation != "send")
@@ -127,6 +125,8 @@ class CrashCountdown:
             self.counted += 1
             if self.counted == after.count:
                 self._die()
+                return True
+        return False
 
 
 def kill_this_process() -> None:
@@ -139,13 +139,10 @@ class LiveProcess(Process):
 
     Attributes:
         protocol: the protocol object that runs this process's part of the algorithm.
-        log: the process's decisions and notes, or all its events if it is traced. None if it is not traced and the
-            protocol has no clients.
+        log: the process's decisions and notes, or all its events if it is traced. None if it records none.
         steps: how many times `step` has been called.
         epoch_ns: the `time.perf_counter_ns` value that event times are measured from.
         refusals: how many times the process rejected another process's data as invalid.
-        restarted: the injected restart faults that have been applied to the process.
-        earlier: the decisions that the process made before those restarts.
         instead: the Byzantine behaviour that runs instead of the protocol, or None if the process is correct.
         accessed: the list to which the memories of each issued operation are added, or None if nobody counts them.
     """
@@ -173,14 +170,12 @@ class LiveProcess(Process):
         "_timers",
         "accessed",
         "decided_ns",
-        "earlier",
         "epoch_ns",
         "instance",
         "instead",
         "log",
         "protocol",
         "refusals",
-        "restarted",
         "started_ns",
         "steps",
         "stopped",
@@ -207,6 +202,7 @@ class LiveProcess(Process):
         trace: bool,
         graph: Graph | None = None,
         pause: float = MIN_POLL_INTERVAL_S,
+        keeps_log: bool = False,
     ) -> None:
         super().__init__(id, n, regions, len(connections) if graph is None else graph.n, seed, graph)
         self.instance = instance
@@ -214,7 +210,7 @@ class LiveProcess(Process):
         self.stopped = False
         self.decided_ns = 0
         self.started_ns = 0
-        self.log: list[Event] | None = self._create_log() if trace or protocol.clients else None
+        self.log: list[Event] | None = self._create_log() if trace or keeps_log else None
         self.trace = self.log if trace else None
         self.observed = self.log is not None
         self._connections = connections
@@ -230,8 +226,6 @@ class LiveProcess(Process):
         self._crash_countdown = clockwork
         self._identity = identity
         self.refusals = 0
-        self.restarted: list[Restart] = []
-        self.earlier: list[Decided] = []
         self.steps = 0
         self.instead: Behaviour | None = None
         self.accessed: list[Collection[int]] | None = None
@@ -388,10 +382,6 @@ class LiveProcess(Process):
 
     def _on_decide(self) -> None:
         self.decided_ns = time.perf_counter_ns()
-        # After a restart, a process may repeat its decision.
-        is_new = not self.earlier or all((each.value, each.slot) != (self.decision, self.slot) for each in self.earlier)
-        if self.log is not None and is_new:
-            self.log.append(Decided(self._now(), self.id, self.decision, self.decision_depth, self.slot))
 
     # The interface for the event loop that drives the process
 
@@ -403,32 +393,10 @@ class LiveProcess(Process):
         self.started_ns = time.perf_counter_ns()
         self._main.step()
 
-    def crash_and_restart(self, fault: Restart, value: Value) -> None:
-        """Simulate a crash and a restart: rerun the protocol with the stable storage that survives ``fault``."""
-        assert self._main is not None
-        self.restarted.append(fault)
-        self._main.fence()
-        if self.decided:
-            self.earlier.append(Decided(self._now(), self.id, self.decision, self.decision_depth, self.slot))
-        self.restart(fault.writes)
-        self._timers, self._pollers = [], []
-        if self.trace is not None:
-            self.trace.append(Restarted(self._now(), self.id, len(self.stable.written)))
-        self.protocol = self._kind(self)
-        self._main = self.start(self.protocol.propose(value))
-
     @property
-    def finished(self) -> bool:
+    def has_exited(self) -> bool:
         """Whether the process was stopped or its main task has returned in this instance."""
         return self.stopped or (self._main is not None and self._main.done)
-
-    @property
-    def settled(self) -> bool:
-        """Whether the process has finished, has decided, or knows that it will never decide.
-
-        A settled process may still be helping other processes.
-        """
-        return self.finished or self.decided or self.protocol.settled
 
     def step(self) -> bool:
         """Handle responses, messages, timers and leader changes, then run the ready tasks.

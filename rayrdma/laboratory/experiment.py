@@ -21,7 +21,6 @@ from weakref import WeakKeyDictionary
 
 from rayrdma.clusters.needs import Needs
 from rayrdma.clusters.placement import Placement
-from rayrdma.laboratory.checks.registry import must_come_to_rest
 from rayrdma.laboratory.faults.byzantine import RENAMED_BEHAVIOURS
 from rayrdma.laboratory.faults.plan import Byzantine, CrashSet, Fault, MachineCrash, Partition, expand_node_faults
 from rayrdma.laboratory.inputs.event_limit import check_event_limit
@@ -511,9 +510,7 @@ def _run_live(
     with Coordinator.start(scenario, activity) as coordinator:
         on_start()
         for observation in coordinator.rounds():
-            # A round does not wait for those who are cut off, and without own checks not for those who go on.
-            is_over = observation.ended or bool(observation.absent) or not must_come_to_rest(scenario.protocol)
-            decided = recording.add(observation, is_over)
+            decided = recording.add(observation, ended=observation.holdup is None)
             recording.transports, recording.messages = coordinator.transports, coordinator.messages
             recording.queue_pairs, recording.machines = coordinator.queue_pairs, coordinator.machines
             recording.addresses = coordinator.addresses

@@ -66,6 +66,7 @@ class SharedLink:
 
     Attributes:
         is_waiting: whether a batch is in flight.
+        batch: the number of the latest batch.
     """
 
     def __init__(self, end: FrameEnd, on_reply: Callable[[int], None], descriptor: int | None = None) -> None:
@@ -75,7 +76,7 @@ class SharedLink:
         self.queued: deque[tuple[SharedEnd, bytes]] = deque()
         self._on_reply = on_reply
         self._in_flight: list[tuple[SharedEnd, bytes]] = []
-        self._number = 0
+        self.batch = 0
 
     def send_batch(self) -> None:
         """Send the next batch, even an empty one, unless one is in flight."""
@@ -86,14 +87,14 @@ class SharedLink:
             self._in_flight.append(self.queued.popleft())
             size += len(self._in_flight[-1][1]) + ENTRY_OVERHEAD_BYTES
         self.is_waiting = True
-        self._number = self.end.number()
-        self.end.submit(ENCODE((self._number, [(end.memory, end.process, frame) for end, frame in self._in_flight])))
+        self.batch = self.end.number()
+        self.end.submit(ENCODE((self.batch, [(end.memory, end.process, frame) for end, frame in self._in_flight])))
 
     def collect(self) -> None:
         """Hand out the replies to the batch in flight, if they have arrived."""
         while self.is_waiting and (frame := self.end.take()) is not None:
             number, replies = _decode_replies(frame)
-            if number != self._number:  # a duplicate from a reconnection
+            if number != self.batch:  # a duplicate from a reconnection
                 continue
             for (end, _), reply in zip(self._in_flight, replies, strict=False):
                 if reply is not None:

@@ -56,12 +56,15 @@ class HostChannel:
         unsent: for each host, the parcels that its link has not taken yet, if any, with bounds on their sizes.
         unsent_bytes: the size of those parcels, by their sender and host.
         gone: the hosts that have left the round or are lost. Their parcels are discarded. Any thread may replace it.
+        sent, received: the number of frames in this instance, by the host at the other end.
+        empty_polls: how often `receive` has found no frame.
     """
 
     def __init__(self, inbox: Inbox, outbox: Outbox) -> None:
         self.inbox = inbox
         self._outbox = outbox
         self._arrived: defaultdict[int, deque[tuple[int, Bundle]]] = defaultdict(deque)  # by instance
+        self.empty_polls = 0
         self.start(0, ())
 
     def start(self, instance: int, gone: Collection[int]) -> None:
@@ -71,8 +74,8 @@ class HostChannel:
         self.unsent: defaultdict[int, deque[tuple[Parcel, int]]] = defaultdict(deque)
         self.unsent_bytes: defaultdict[tuple[int, int], int] = defaultdict(int)
         self._sent_at = dict.fromkeys(self._outbox.addresses, monotonic())
-        self._sent = defaultdict(int, dict.fromkeys(self._outbox.addresses, 0))
-        self._received = self._sent.copy()
+        self.sent = defaultdict(int, dict.fromkeys(self._outbox.addresses, 0))
+        self.received = self.sent.copy()
         self._pieces: defaultdict[int, list[bytes]] = defaultdict(list)  # of each host's incomplete message
         for earlier in [each for each in self._arrived if each < instance]:
             del self._arrived[earlier]
@@ -115,9 +118,9 @@ class HostChannel:
             size += parcel_size
             if size > BUNDLE_BYTES:
                 break
-        if host not in self.gone and not self._outbox.offer(host, Bundle(self._instance, self._sent[host], parcels)):
+        if host not in self.gone and not self._outbox.offer(host, Bundle(self._instance, self.sent[host], parcels)):
             return False
-        self._sent[host] += 1
+        self.sent[host] += 1
         self._sent_at[host] = monotonic()
         for parcel in parcels:
             self.unsent_bytes[parcel.sender, host] -= queue.popleft()[1]
@@ -137,6 +140,7 @@ class HostChannel:
         arrived = self._arrived[self._instance]
         while not arrived:
             if (frame := self.inbox.receive()) is None:
+                self.empty_polls += 1
                 return None
             try:
                 bundle = _decode_bundle(frame.body)
@@ -145,12 +149,12 @@ class HostChannel:
             if bundle.instance >= self._instance:  # other hosts may be ahead of one that was paused
                 self._arrived[bundle.instance].append((frame.host, bundle))
         host, bundle = arrived.popleft()
-        if bundle.number != self._received[host]:
+        if bundle.number != self.received[host]:
             raise EnvironmentProblem(
                 f"the connection from the actor of p{host} was reset and has lost messages; check the network, and "
                 "run again"
             )
-        self._received[host] += 1
+        self.received[host] += 1
         return host, self._join(self._pieces[host], bundle.parcels)
 
     @staticmethod

@@ -100,6 +100,7 @@ class HostConnections:
                 self.users.setdefault(memory, []).append(process)
         self.of = {process: Reach(scenario.memories) for process in ids}
         self.links: list[SharedLink] = []
+        self._memories_of: dict[SharedLink, Sequence[int]] = {}
         self.ports: dict[int, Port] = {}
         self._scenario = scenario
         self._network = network
@@ -132,10 +133,11 @@ class HostConnections:
 
         self.add(memory, connect)
 
-    def add_link(self, memories: Iterable[int], end: FrameEnd, descriptor: int | None = None) -> SharedLink:
+    def add_link(self, memories: Sequence[int], end: FrameEnd, descriptor: int | None = None) -> SharedLink:
         """Reach the memories of another host through one carrier."""
         link = SharedLink(end, self._agenda.wake, descriptor)
         self.links.append(link)
+        self._memories_of[link] = memories
 
         def connect(memory: int, process: int) -> Connection:
             return FrameConnection(SharedEnd(link, memory, process), self.layout.declared)
@@ -204,6 +206,10 @@ class HostConnections:
             link.collect()
             if link.queued:
                 link.send_batch()
+
+    def unanswered(self) -> dict[int, int]:
+        """Return the number of each batch in flight, by the first memory that this host reaches through its link."""
+        return {memories[0]: link.batch for link, memories in self._memories_of.items() if link.is_waiting}
 
     def refused(self, process: int) -> int:
         """Return how many operations of a process the memories' RDMA devices have rejected so far."""

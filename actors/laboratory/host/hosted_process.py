@@ -5,22 +5,27 @@ from __future__ import annotations
 import math
 import time
 from collections import defaultdict
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Container, Iterator
 from pickle import PicklingError
 from types import NoneType
 from typing import Any
 
+from msgspec.structs import replace
+
 from rayrdma.actors.laboratory.by_value import dump_result
 from rayrdma.actors.laboratory.host.router import Mailbox
+from rayrdma.actors.laboratory.reports import InstanceReport, TimedDecision
 from rayrdma.actors.laboratory.tracing.event_log import EventLog, Recorder
-from rayrdma.actors.laboratory.wiring import FIRST_TURN, InstanceReport
 from rayrdma.actors.process.live_process import DUE, MAX_MESSAGES_PER_STEP, LiveProcess
+from rayrdma.laboratory.checks.observation import Holdup
+from rayrdma.laboratory.faults.plan import Restart
 from rayrdma.model.errors import ProtocolError
+from rayrdma.model.finishing import describe_unfinished, has_finished
 from rayrdma.model.outcomes import Outcome
 from rayrdma.model.regions import Record, Value
 from rayrdma.model.tasks import Completion
-from rayrdma.model.trace import Crashed, Event, Paused, Resumed
-from rayrdma.model.waits import Sleep
+from rayrdma.model.trace import Crashed, Decided, Event, Paused, Restarted, Resumed
+from rayrdma.model.waits import Change, Sleep
 
 MAX_OPERATIONS_PER_TURN = 128
 """Shared memory responds within the call, so without this limit a loop that polls it would never yield (X3). It
@@ -42,6 +47,9 @@ class HostedProcess(LiveProcess):
         self._crashed_at = 0.0
         self._is_paused = False
         self._acts = 0
+        self._seen_activity = 0
+        self._decisions: list[TimedDecision] = []
+        self._inherited_decisions = 0  # how many of them earlier incarnations have made
         super().__init__(*args, inbox=mailbox, outbox=mailbox, trace=recorder is not None, **kwargs)
         self.input = value
         self.mailbox = mailbox
@@ -94,10 +102,35 @@ class HostedProcess(LiveProcess):
         if self.stopped:  # the process has crashed earlier in this turn
             self.decided = False
         elif self.instead is None:  # as in the simulator, a Byzantine process makes no decision
-            super()._on_decide()
             self.decided_ns = decided_ns
+            self._record_decision(self.decision)
             self.record_spending()
             self.mailbox.ledger.mark_decision(decided_ns - self.epoch_ns)
+
+    def _record_decision(self, value: Value) -> None:
+        self._acts += 1
+        inherited = self._decisions[: self._inherited_decisions]
+        if any((event.value, event.slot) == (value, self.slot) for _, event in inherited):
+            return  # after a restart, a process may repeat its decision
+        at_ns = self.decided_ns - self.epoch_ns
+        event = Decided(at_ns / 1e9, self.id, value, self.decision_depth, self.slot)
+        if self.log is not None:
+            self.log.append(event)
+        # The latency of a single decision omits the time that the round took to reach this process.
+        self._decisions.append(TimedDecision(at_ns, event if self.slot else replace(event, time=self.elapsed())))
+
+    def crash_and_restart(self, fault: Restart) -> None:
+        """Simulate a crash and a restart: rerun the protocol with the stable storage that survives ``fault``."""
+        assert self._main is not None
+        self._acts += 1
+        self._inherited_decisions = len(self._decisions)
+        self._main.fence()
+        self.restart(fault.writes)
+        self._timers, self._pollers = [], []
+        if self.trace is not None:
+            self.trace.append(Restarted(self._now(), self.id, len(self.stable.written)))
+        self.protocol = self._kind(self)
+        self._main = self.start(self.protocol.propose(self.input))
 
     def record_spending(self) -> None:
         """Count what the latest turn has spent. Call this before the next turn."""
@@ -116,19 +149,24 @@ class HostedProcess(LiveProcess):
         arrived = len(envelopes)
         if self._main is None:
             self.begin(self.input)
-        elif self.finished:  # the operations that it has not awaited still take effect
+        elif self.has_exited:  # the operations that it has not awaited still take effect
             self._poll_memories()
         else:
             self.step()
         # Handling every message keeps a flood from delaying the messages behind it for more than one turn.
         steps_left = EXTRA_STEPS_PER_TURN + arrived // MAX_MESSAGES_PER_STEP
-        while not self.finished:
+        while not self.has_exited:
             is_flooding_itself = len(envelopes) > arrived + MAX_MESSAGES_PER_STEP
             if is_flooding_itself or not (steps_left and (envelopes or self.ready)):
                 return bool(envelopes or self.ready or self._postponed or self._omega.leader != self._seen_leader)
             self.step()
             steps_left -= 1
         return bool(self._postponed)
+
+    def discard_messages(self) -> None:
+        """Take the messages that reach a process between its return and its restart, which forgets them."""
+        while self.mailbox.envelopes:
+            self.step()
 
     def poll_device(self) -> bool:
         """Take the responses that have arrived, and return whether there were any."""
@@ -148,23 +186,46 @@ class HostedProcess(LiveProcess):
 
     @property
     def activity(self) -> int:
-        """A count of the process's messages, changes of memories, notes and timers."""
-        return self.mailbox.delivered + self._changes + self._acts
+        """A count of the process's messages, changes of memories, notes, timers, decisions and restarts."""
+        return self.mailbox.delivered + self.mailbox.ledger.messages + self._changes + self._acts
+
+    def take_activity(self) -> bool:
+        """Return whether the process has done anything, including a read, since the previous call."""
+        earlier, self._seen_activity = self._seen_activity, self.activity + self._posted
+        return earlier != self._seen_activity
 
     @property
     def is_expecting(self) -> bool:
         """Whether the process has a step ahead that needs no message and no change of a memory."""
         has_timer = any(sleep.waiter is not None for _, sleep, _ in self._timers)
-        return not self.finished and (has_timer or self._is_paused or bool(self.mailbox.envelopes))
+        return not self.has_exited and (has_timer or self._is_paused or bool(self.mailbox.envelopes))
+
+    def is_idle(self, dead_memories: Container[int]) -> bool:
+        """Return whether only a message, a change of a memory or a new leader could make the process take a step."""
+        if self.stopped:
+            return True
+        if self._postponed or not all(memory in dead_memories for memory in self._pending):
+            return False
+        has_seen_leader = self._omega.leader == self._seen_leader
+        return self.has_exited or (self.has_begun and has_seen_leader and not (self.ready or self.is_expecting))
+
+    def awaited_polls(self) -> list[Change]:
+        """Return the waits of the tasks that watch a memory."""
+        return [] if self.has_exited else [change for _, change, _ in self._pollers]
 
     def unreceived(self) -> Iterator[tuple[int, Record]]:
         """Yield the messages that have arrived and that the protocol has not asked for, with their senders."""
         return ((sender, message) for arrivals in self._inbox.values() for _, sender, message, _ in arrivals)
 
     @property
-    def has_done_its_part(self) -> bool:
-        """Whether the process has decided or, in a protocol without such a decision, has no work left."""
-        return self.settled if self._kind.clients or not self._kind.decides else self.decided
+    def has_returned(self) -> bool:
+        """Whether the protocol's code has returned in the current incarnation."""
+        return self._main is not None and self._main.done
+
+    @property
+    def has_finished(self) -> bool:
+        """Whether the process has done all that the round requires of it."""
+        return has_finished(self.protocol, self.has_returned)
 
     def report(self, id: int, origin_ns: int, refused_by_devices: int) -> InstanceReport:
         """Return the process's outcome so far.
@@ -175,21 +236,18 @@ class HostedProcess(LiveProcess):
         """
         return InstanceReport(
             process=id,
-            decided=self.decided,
-            value=self.decision,
-            depth=self.decision_depth,
-            seconds=self.elapsed() if self.decided else 0.0,
-            order=self.decision_depth if origin_ns else (self.decided_ns - self.epoch_ns) / 1e9,
+            decisions=tuple(self._decisions),
             stopped=self.stopped,
-            waiting_for="" if self.finished else self.waiting_for() if self.has_begun else FIRST_TURN,
+            has_returned=self.has_returned,
+            has_finished=self.has_finished,
+            waiting_for="its first turn" if self._main is None else describe_unfinished(self._main),
+            holdup=Holdup.SLOW_ACTOR if self._main is None else None,
             events=None if self.log is None else self._pack_events(id, self.log),
             signatures=(self.signatures.made, self.signatures.verified),
             refusals=self.refusals,
             refused_by_devices=refused_by_devices,
             rounds_taken=self.rounds_taken,
-            settled=self.has_done_its_part,
-            restarted=tuple(self.restarted),
-            earlier=tuple(self.earlier),
+            restarts=self.restarts,
             delivered=self.mailbox.delivered,
             spending=self.mailbox.ledger.spending(time.perf_counter_ns() - self.epoch_ns, origin_ns),
         )

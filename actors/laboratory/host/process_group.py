@@ -21,15 +21,19 @@ from rayrdma.actors.laboratory.host.channel import HostChannel
 from rayrdma.actors.laboratory.host.connections import HostConnections
 from rayrdma.actors.laboratory.host.detector import HostBoard, HostDetector, OmegaView
 from rayrdma.actors.laboratory.host.faults import HostFaults
+from rayrdma.actors.laboratory.host.freezing import freeze_until
 from rayrdma.actors.laboratory.host.hosted_process import HostedProcess
 from rayrdma.actors.laboratory.host.partitions import LiveNetwork
+from rayrdma.actors.laboratory.host.probe import ProbeRun, RestProbe
 from rayrdma.actors.laboratory.host.router import Mailbox, Router
-from rayrdma.actors.laboratory.host.scheduler import POLL_INTERVAL_S, Scheduler
+from rayrdma.actors.laboratory.host.scheduler import Scheduler
 from rayrdma.actors.laboratory.ledger import Ledger
-from rayrdma.actors.laboratory.tracing.event_log import Recorder
-from rayrdma.actors.laboratory.wiring import BEATS, MESSAGES, ActorTrace, HostStatus, InstanceReport, Peer, Wiring
-from rayrdma.actors.process.live_process import MIN_POLL_INTERVAL_S, kill_this_process
+from rayrdma.actors.laboratory.reports import HostReport, HostStatus, InstanceReport, Progress, fingerprint
+from rayrdma.actors.laboratory.tracing.event_log import Recorder, keeps_log
+from rayrdma.actors.laboratory.wiring import BEATS, MESSAGES, ActorTrace, Peer, Wiring
+from rayrdma.actors.process.live_process import MIN_POLL_INTERVAL_S
 from rayrdma.actors.process.omega import HEARTBEAT_PERIOD_S
+from rayrdma.laboratory.checks.observation import Holdup
 from rayrdma.laboratory.faults.behaviour import CollusionPlan
 from rayrdma.laboratory.faults.plan import After
 from rayrdma.model.boundary import Boundary, ByzantineBoundary
@@ -56,20 +60,17 @@ class ProcessGroup:
         wiring: the configuration of the run.
         ids: the ids of the processes, in ascending order.
         address: this node's IP address, on which the host listens if messages use TCP.
-
-    Attributes:
-        awaits_return: whether `settled` waits until a process has returned, and not only until it has decided.
     """
 
     def __init__(self, wiring: Wiring, ids: Sequence[int], address: str) -> None:
         self._wiring = wiring
         self._scenario = scenario = wiring.scenario
         self._ids = ids
-        self.awaits_return = not scenario.protocol.goes_on
         self._resources = ExitStack()
         self._network = LiveNetwork(scenario.faults)
         self._agenda = self._resources.enter_context(closing(Agenda()))
-        self._faults = HostFaults(scenario.faults, ids, wiring.gets_signals(ids), self._agenda, self._on_crash)
+        gets_signals = wiring.gets_signals(ids)
+        self._faults = HostFaults(scenario.faults, ids, gets_signals, self._agenda, self._on_crash, self._on_pause)
         counter = wiring.effect_counter_path if wiring.is_traced else None
         self.connections = HostConnections(scenario, ids, self._network, self._agenda, counter)
         self._recorder: Recorder | None = None
@@ -90,8 +91,10 @@ class ProcessGroup:
         self._scheduler: Scheduler | None = None
         self._busy = threading.Lock()  # held while a thread uses the sockets
         self._thread = 0  # the id of the thread that runs the current round
-        self._instance = self._ended_instance = self._settled_instance = 0
-        self._settling = threading.Condition()
+        self._instance = self._ended_instance = self._left_instance = 0
+        self._progress = 0, Progress()  # with its instance
+        self._progressing = threading.Condition()
+        self._timeout_s = 0.0  # the current round's, by the clock of the faults
         self._known_alive = scenario.n
         self._origin_ns = 0  # the round's start by the wall clock, if the hosts are on several nodes
         self._seen_turn: int | None = None
@@ -149,10 +152,8 @@ class ProcessGroup:
 
     # Rounds
 
-    def run_round(
-        self, instance: int, timeout: float, epoch_ns: int, gone: Collection[int] = ()
-    ) -> list[InstanceReport]:
-        """Run one instance until the local processes finish, `end_round` is called, or ``timeout`` seconds pass.
+    def run_round(self, instance: int, timeout: float, epoch_ns: int, gone: Collection[int] = ()) -> HostReport:
+        """Run one instance until the local processes return, `end_round` is called, or ``timeout`` seconds pass.
 
         Args:
             epoch_ns: the round's start on the ``perf_counter_ns`` clock. Times in the trace are relative to it.
@@ -160,20 +161,21 @@ class ProcessGroup:
         """
         # If this host was paused, it may receive a later round's call while the earlier round is still running.
         with self._busy:
-            settle = partial(self._settle, instance)
             try:
                 deadline = time.monotonic() + timeout
                 with shared_state_of(self._scenario.protocol).guard():
-                    scheduler = self._prepare_round(instance, epoch_ns, gone)
-                    scheduler.run(deadline, lambda: self._ended_instance >= instance, settle)
+                    scheduler = self._prepare_round(instance, timeout, epoch_ns, gone)
+                    self._on_pause()  # the pause may have begun before the round
+                    scheduler.run(deadline, lambda: self._ended_instance >= instance, partial(self._announce, instance))
             finally:
-                settle()
-            return [self.report(id) for id in scheduler.processes]
+                self._leave(instance)
+            return self.report_round()
 
-    def _prepare_round(self, instance: int, epoch_ns: int, gone: Collection[int]) -> Scheduler:
+    def _prepare_round(self, instance: int, timeout: float, epoch_ns: int, gone: Collection[int]) -> Scheduler:
         self._thread = threading.get_ident()
         self._faults.timetable.begin()
         self._network.begin()
+        self._timeout_s = self._faults.timetable.elapsed_s + timeout
         if self._wiring.tcp:
             epoch_ns = time.perf_counter_ns()  # the coordinator's clock is meaningless on another node
             self._origin_ns = time.time_ns()
@@ -188,7 +190,9 @@ class ProcessGroup:
         alive = [id for id in self._ids if id not in self._faults.crashed]
         self._refused_before = {id: self.connections.refused(id) for id in alive}
         processes = {id: self._create_process(id, instance, epoch_ns, router) for id in alive}
-        self._scheduler = Scheduler(processes, self._agenda, router, self.connections, self._faults, self.awaits_return)
+        # An earlier round leaves a restart that is not due yet to a later one.
+        awaits_restarts_s = self._timeout_s if instance >= self._scenario.rounds else 0.0
+        self._scheduler = Scheduler(processes, self._agenda, router, self.connections, self._faults, awaits_restarts_s)
         self._instance = instance
         return self._scheduler
 
@@ -212,7 +216,8 @@ class ProcessGroup:
             identity=Identity(self._signers[id], self._verifier),
             recorder=self._recorder,
             graph=scenario.graph,
-            pause=POLL_INTERVAL_S if scenario.protocol.clients else MIN_POLL_INTERVAL_S,
+            pause=getattr(scenario.protocol, "poll_interval_s", MIN_POLL_INTERVAL_S),
+            keeps_log=keeps_log(scenario.protocol),
         )
         if id in self._behaviours:
             process.instead = self._behaviours[id](process, scenario.protocol, self._plan)
@@ -224,7 +229,21 @@ class ProcessGroup:
         assert self._scheduler is not None
         refused = self.connections.refused(id) - self._refused_before[id]
         report = self._scheduler.processes[id].report(id, self._origin_ns, refused)
-        return replace(report, waiting_for="the end of its pause") if id in self._faults.paused else report
+        if id == self._scheduler.current:
+            return replace(report, waiting_for=f"its own code to return ({self._place()})", holdup=Holdup.OWN_CODE)
+        if id in self._faults.paused and not report.has_returned:
+            return replace(report, waiting_for="the end of its pause", holdup=None)
+        return report
+
+    def report_round(self) -> HostReport:
+        """Return the outcome of the most recent round. Another thread may call this if a turn does not end."""
+        assert self._scheduler is not None
+        crashed = self._faults.crashed.copy()
+        for id in crashed:  # the thread of the faults may not have stopped the process yet
+            self._on_crash(id)
+        processes = [self.report(id) for id in self._scheduler.processes]
+        applied = self._faults.take_applied()
+        return HostReport(processes, crashed, applied, self._scheduler.last_active_s, dict(self._channel.sent))
 
     def traced(self) -> ActorTrace:
         """Return what a traced round has recorded besides the processes' own events."""
@@ -237,22 +256,34 @@ class ProcessGroup:
         self._ended_instance = max(self._ended_instance, instance)
         self._agenda.notify()
 
-    def settled(self, instance: int) -> None:
-        """Block until the round needs nothing more from the local processes. Some may keep running to help others."""
-        with self._settling:
-            self._settling.wait_for(lambda: self._settled_instance >= instance)
+    def await_progress(self, instance: int, known: Progress) -> Progress | None:
+        """Block until the progress of a round differs from ``known``. Return None once the host has left the round."""
+        with self._progressing:
+            while self._left_instance < instance:
+                if self._progress[0] == instance and self._progress[1] != known:
+                    return self._progress[1]
+                self._progressing.wait()
+        return None
 
-    def _settle(self, instance: int) -> None:
-        with self._settling:
-            self._settled_instance = instance
-            self._settling.notify_all()
+    def _announce(self, instance: int, progress: Progress) -> None:
+        with self._progressing:
+            self._progress = instance, progress
+            self._progressing.notify_all()
 
-    def status(self, instance: int, gone: Collection[int], alive: int) -> HostStatus | None:
+    def _leave(self, instance: int) -> None:
+        with self._progressing:
+            self._left_instance = instance
+            self._progressing.notify_all()
+
+    def status(
+        self, instance: int, gone: Collection[int], alive: int, probe: RestProbe | None = None
+    ) -> HostStatus | None:
         """Return the state of the latest round, or None before the first. Call this on another thread than the round's.
 
         Args:
             gone: the hosts that have left round ``instance``.
             alive: the number of processes that are not known to have crashed.
+            probe: the probe that the processes are to pass from now on.
         """
         latest = self._instance  # read first, so that the scheduler is never older
         if (scheduler := self._scheduler) is None:
@@ -260,25 +291,42 @@ class ProcessGroup:
         self._known_alive = alive
         if latest == instance:
             self._channel.gone = {*self._channel.gone, *gone}
+            self._set_probe(scheduler, probe)
+        # Read the probe before the counts, which must include all that happened until it was passed.
+        passed = run.probe.number if (run := scheduler.probe_run) is not None and run.is_passed else 0
         processes = scheduler.processes
-        correct = [process for id, process in processes.items() if id not in self._behaviours]
+        crashed = self._faults.crashed.copy()
+        unfinished = scheduler.unfinished.copy()
+        earlier, self._seen_turn = self._seen_turn, self._current_turn()
         return HostStatus(
             instance=latest,
-            awaited={id for id in scheduler.awaited.copy() if not processes[id].restarted},
-            settled={id for id, process in processes.items() if process.has_done_its_part and not process.stopped},
-            crashed=self._faults.crashed.copy(),
-            delivered=sum(process.mailbox.delivered for process in processes.values()),
+            unfinished=unfinished,
+            finished=processes.keys() - unfinished - crashed - self._behaviours.keys(),
+            crashed=crashed,
             turns=scheduler.turns,
-            activity=sum(process.activity for process in correct),
-            is_expecting=scheduler.router.is_holding or any(process.is_expecting for process in correct),
             current=scheduler.current,
-            place=self._place_if_stuck(),
+            place=self._place() if earlier is not None and earlier == self._seen_turn else "",
+            activity=sum(process.activity for process in processes.values()),
+            is_expecting=scheduler.router.is_holding or any(process.is_expecting for process in processes.values()),
+            expects_fault=len(crashed) < len(self._ids) and self._faults.timetable.is_pending(self._timeout_s),
+            trusted=None if self._detector is None else fingerprint(self._detector.up),
+            passed_probe=passed,
+            sent=dict(self._channel.sent),
+            received=dict(self._channel.received),
+            empty_polls=self._channel.empty_polls,
+            unanswered=self.connections.unanswered(),
         )
 
-    def _place_if_stuck(self) -> str:
-        """Return the source location that the round is executing, if it was in the same turn at the previous call."""
-        earlier, self._seen_turn = self._seen_turn, self._current_turn()
-        if earlier is None or earlier != self._seen_turn or (top := sys._current_frames().get(self._thread)) is None:
+    def _set_probe(self, scheduler: Scheduler, probe: RestProbe | None) -> None:
+        if probe is None:
+            scheduler.probe_run = None
+        elif scheduler.probe_run is None or scheduler.probe_run.probe != probe:
+            scheduler.probe_run = ProbeRun(probe, scheduler.processes)
+            self._agenda.notify()
+
+    def _place(self) -> str:
+        """Return the source location that the round's thread is executing."""
+        if (top := sys._current_frames().get(self._thread)) is None:
             return ""
         # Some instructions, such as the jump at the end of a loop, have no line.
         lines = [(frame, line or frame.f_code.co_firstlineno) for frame, line in traceback.walk_stack(top)]
@@ -291,7 +339,7 @@ class ProcessGroup:
     def _count_alive(self) -> int:
         return self._known_alive if self._detector is None else len(self._detector.up)
 
-    # Crashes and shutdown
+    # Faults and shutdown
 
     def crash_after(self, id: int, after: After) -> None:
         """Make a process crash after the number of further operations that ``after`` gives."""
@@ -300,12 +348,20 @@ class ProcessGroup:
         countdown.counted = 0
 
     def _on_crash(self, id: int) -> None:
-        if (scheduler := self._scheduler) is None or id not in scheduler.processes:
+        if (scheduler := self._scheduler) is not None and id in scheduler.processes:
+            scheduler.processes[id].crash()
+
+    def _on_pause(self) -> None:
+        """Stop this OS process if it gets signals, and its process is paused while a round waits for it.
+
+        A stopped host cannot report, so the stop ends at the round's timeout, and never delays a round that is over.
+        """
+        if (scheduler := self._scheduler) is None or self._left_instance >= self._instance:
             return
-        scheduler.processes[id].crash()
-        if self._faults.gets_signals:
-            scheduler.flush()  # what the process has issued before its crash may still take effect
-            kill_this_process()
+        id = self._ids[0]
+        seconds = min(self._faults.seconds_to_freeze(id), self._timeout_s - self._faults.timetable.elapsed_s)
+        if seconds > 0 and id in scheduler.unfinished:
+            freeze_until(time.monotonic() + seconds)
 
     def close(self) -> None:
         """End any round, and release the host's resources."""

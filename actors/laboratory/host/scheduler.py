@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from time import monotonic
 
 from rayrdma.actors.laboratory.host.agenda import Agenda
 from rayrdma.actors.laboratory.host.connections import HostConnections
 from rayrdma.actors.laboratory.host.faults import HostFaults
 from rayrdma.actors.laboratory.host.hosted_process import HostedProcess
+from rayrdma.actors.laboratory.host.probe import ProbeRun
 from rayrdma.actors.laboratory.host.router import Router
+from rayrdma.actors.laboratory.reports import Progress
 
 FLUSH_INTERVAL_S = 0.002
 """How long outgoing messages and operations wait for those of further turns."""
@@ -26,10 +28,15 @@ MAX_SLEEP_S = 0.05
 class Scheduler:
     """One round of one host. Other threads may read its attributes.
 
+    Args:
+        awaits_restarts_s: a process that has returned still counts as running if it restarts before this time.
+
     Attributes:
         turns: the number of turns that have started.
         current: the process that is taking its turn, or None.
-        awaited: the correct processes that have not returned or, without ``awaits_return``, not settled.
+        unfinished: the live, correct processes that have not finished.
+        last_active_s: the time, by the clock of the faults, of the last turn in which a process did anything.
+        probe_run: the probe that the processes are to pass, if any. Any thread may replace it.
     """
 
     def __init__(
@@ -39,14 +46,18 @@ class Scheduler:
         router: Router,
         connections: HostConnections,
         faults: HostFaults,
-        awaits_return: bool,
+        awaits_restarts_s: float,
     ) -> None:
         self.processes = processes
         self.router = router
         self.turns = 0
         self.current: int | None = None
-        self.awaited = {id for id, process in processes.items() if process.instead is None}
-        self._awaits_return = awaits_return
+        self.unfinished = {id for id, process in processes.items() if process.instead is None}
+        self.last_active_s = 0.0
+        self.probe_run: ProbeRun | None = None
+        self._running = self.unfinished.copy()
+        self._alive = {*processes}
+        self._awaits_restarts_s = awaits_restarts_s
         self._agenda = agenda
         self._connections = connections
         self._faults = faults
@@ -57,20 +68,18 @@ class Scheduler:
         router.unreceived = lambda: (each for id in router.mailboxes for each in processes[id].unreceived())
         agenda.restart(processes)
 
-    def run(self, deadline: float, is_ended: Callable[[], bool], on_settled: Callable[[], None]) -> None:
-        """Run until all processes, operations and sends have finished, or the round is ended or times out."""
-        was_settled = False
+    def run(self, deadline: float, is_ended: Callable[[], bool], on_progress: Callable[[Progress], None]) -> None:
+        """Run until no process, operation, send or fault is left, or the round is ended or times out."""
+        on_progress(progress := self._progress())
         while self._has_work():
             due = self._collect_events()
             self._give_turns(due, deadline)
             self.flush()
             if due and not self._agenda.ready:
                 os.sched_yield()  # ZeroMQ's thread may need this core to send
-            for id in filter(self.processes.__contains__, due):  # only now, so that counting delays no message
-                self.processes[id].record_spending()
-            if not (was_settled or self.awaited):
-                was_settled = True
-                on_settled()
+            self._account(due)  # only now, so that counting delays no message
+            if progress != self._progress():
+                on_progress(progress := self._progress())
             if is_ended() or monotonic() > deadline:
                 return
             if due:
@@ -78,8 +87,22 @@ class Scheduler:
             if self._has_work():
                 self._wait(deadline)
 
+    def _progress(self) -> Progress:
+        return Progress(not self._running, not self.unfinished)
+
+    def _account(self, due: Collection[int]) -> None:
+        for id in filter(self.processes.__contains__, due):
+            self.processes[id].record_spending()
+            if self.processes[id].take_activity():
+                self.last_active_s = self._faults.timetable.elapsed_s
+        if (probe_run := self.probe_run) is not None:
+            probe_run.examine(due, self._agenda.ready)
+
     def _has_work(self) -> bool:
-        return bool(self.router.mailboxes or self._awaiting_memory or self.router.channel.unsent)
+        if self.router.mailboxes or self._awaiting_memory or self.router.channel.unsent:
+            return True
+        # A planned fault also strikes a process that has returned, for as long as the others keep the round going.
+        return bool(self._alive) and self._faults.timetable.is_pending()
 
     def flush(self) -> None:
         """Send the queued operations and messages."""
@@ -130,21 +153,26 @@ class Scheduler:
         process.set_paused(False)
         restarts = self._faults.due_restarts.get(id)
         if restarts and process.has_begun:
-            process.crash_and_restart(restarts.popleft(), process.input)
-            self.router.mailboxes[id] = process.mailbox
+            process.crash_and_restart(self._faults.take_restart(id))
         if process.take_turn() or restarts:
             self._agenda.wake(id)
+        if restarts is not None and process.has_returned and self._faults.will_restart(id):
+            process.discard_messages()
 
     def _record_state(self, id: int, process: HostedProcess) -> None:
         """Record what a process waits for after its turn."""
-        if process.finished:
-            self.awaited.discard(id)
+        is_running = not process.has_exited
+        if is_running and (due := process.next_timer) < math.inf:
+            self._agenda.wake_at(id, due)
+        if process.stopped:
+            self._alive.discard(id)
+        if not is_running and (process.stopped or not self._faults.will_restart(id)):
             self.router.mailboxes.pop(id, None)
-        else:
-            if not self._awaits_return and process.settled:
-                self.awaited.discard(id)
-            if (due := process.next_timer) < math.inf:
-                self._agenda.wake_at(id, due)
+        if process.instead is None:
+            # A restart can put a process back into both sets.
+            is_running = is_running or (not process.stopped and self._faults.will_restart(id, self._awaits_restarts_s))
+            (self._running.add if is_running else self._running.discard)(id)
+            (self.unfinished.discard if process.stopped or process.has_finished else self.unfinished.add)(id)
         if process.stopped or not process.pending_memories:
             self._awaiting_memory.discard(id)
         else:

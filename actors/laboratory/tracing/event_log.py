@@ -14,6 +14,11 @@ from rayrdma.model.regions import ENCODE, Record, Region
 from rayrdma.model.trace import Decided, Delivered, Event, Issued, Noted, Responded, Sent, snapshot
 
 
+def keeps_log(protocol: type[Protocol]) -> bool:
+    """Return whether a protocol's processes record their decisions and notes even where there is no trace."""
+    return getattr(protocol, "keeps_log", False)
+
+
 class Recorder:
     """What the processes of one host share in one traced round.
 
@@ -77,5 +82,5 @@ class EventLog(list[Event]):
         if recorder.used <= recorder.limit:
             if (copy := recorder.copy(event)) is not None:
                 super().append(copy)
-        elif recorder.protocol.clients and isinstance(event, Decided | Noted):  # these are the outcome of a log
+        elif keeps_log(recorder.protocol) and isinstance(event, Decided | Noted):  # these are the outcome of a log
             super().append(event)

@@ -72,6 +72,6 @@ def failover_times() -> list[int]:
             instance += 1
             asked = time.perf_counter_ns()
             reports = coordinator.reports(instance)
-            first = min(report.order for report in reports if report.decided)
-            times.append(asked - killed + int(first * 1e9))
+            first = min(report.decisions[0].at_ns for report in reports if report.decided)
+            times.append(asked - killed + first)
     return times

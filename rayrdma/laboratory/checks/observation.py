@@ -67,6 +67,7 @@ class Observation:
         losses: one line for each process, memory, node or link that the run has lost so far without a planned fault.
         finished: the live correct processes that have done all that the round requires, with or without a decision.
         holdup: why a round on Ray had not come to rest at its timeout, or None.
+        late: if there is a holdup, the processes that had not finished or were held up, each with what it waited for.
     """
 
     protocol: type[Protocol]
@@ -94,6 +95,7 @@ class Observation:
     losses: Sequence[str] = ()
     finished: frozenset[int] = frozenset()
     holdup: Holdup | None = None
+    late: Mapping[int, str] = field(default_factory=dict)
     # A function, because only a result needs the costs, and only those of its last round.
     _count_costs: Callable[[], RoundCosts] | None = field(default=None, repr=False, compare=False)
 

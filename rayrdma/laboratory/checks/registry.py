@@ -131,11 +131,6 @@ def demands_trace(protocol: type[Protocol]) -> bool:
     return any(map(needs_trace, declared_checks(protocol)))
 
 
-def must_come_to_rest(protocol: type[Protocol]) -> bool:
-    """Return whether a run must outlast its decisions, because own checks must see what follows them."""
-    return protocol.goes_on and not protocol.clients and demands_trace(protocol)
-
-
 def has_invariants(protocol: type[Protocol]) -> bool:
     """Return whether a protocol has invariants beyond the consensus properties and the rules of the model."""
     return bool(_inherited(protocol) or declared_checks(protocol))

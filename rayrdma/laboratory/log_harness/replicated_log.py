@@ -124,6 +124,10 @@ class ReplicatedLog(Protocol):
     """The number of requests that each client sends."""
     waits: ClassVar[bool] = True
     """Whether clients may finish with blocking reads, which wait for the register to change."""
+    keeps_log: ClassVar[bool] = True
+    """The checks of the clients read their notes, so a run on Ray records those even without a trace."""
+    poll_interval_s: ClassVar[float] = 0.001
+    """How often the replicas poll the memories on Ray. They never stop, so they must leave the CPU to others."""
 
     def __init__(self, process: Process) -> None:
         super().__init__(process)

@@ -113,7 +113,7 @@ def _explain(cause: Cause, observation: Observation, checked: Sequence[Checked])
         case Cause.WAITING | Cause.ROUND_LIMIT:
             parts = [*_describe_waits(observation.undecided)]
         case Cause.STILL_ACTIVE | Cause.SLOW_ACTOR | Cause.OWN_CODE:
-            parts = [_SENTENCES[cause], *_describe_waits(observation.undecided)]
+            parts = [_SENTENCES[cause], *_describe_waits(observation.late)]
         case Cause.CUT_OFF:
             parts = [_SENTENCES[cause], *describe_excused(excused(observation))]
         case _:

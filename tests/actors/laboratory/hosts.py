@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from rayrdma.actors.laboratory.host.process_group import ProcessGroup
 from rayrdma.actors.laboratory.memory_layout import MemoryLayout
+from rayrdma.actors.laboratory.reports import Progress
 from rayrdma.actors.laboratory.wiring import Wiring
 from rayrdma.transports.shm import Segment
 
@@ -32,15 +33,20 @@ def hosts_of(scenario, *groups, tcp=False):
         yield hosts
 
 
+def await_finish(host, instance):
+    """Wait until a host's processes have finished or returned."""
+    host.await_progress(instance, Progress())
+
+
 def run_round(hosts, timeout=30):
     """Run the first round, and return the report of each process that has not crashed."""
     with ThreadPoolExecutor(len(hosts)) as threads:
         rounds = [threads.submit(host.run_round, 1, timeout, time.perf_counter_ns()) for host in hosts]
         for host in hosts:
-            host.settled(1)
+            await_finish(host, 1)
         for host in hosts:
             host.end_round(1)
-    return {report.process: report for each in rounds for report in each.result() if not report.stopped}
+    return {report.process: report for each in rounds for report in each.result().processes if not report.stopped}
 
 
 def decisions(scenario, *groups, tcp=False):

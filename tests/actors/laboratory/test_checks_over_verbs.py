@@ -6,7 +6,8 @@ from rayrdma import Experiment
 from rayrdma.actors.laboratory.coordinator_actor import CoordinatorHost
 from rayrdma.actors.laboratory.memory_backends import choose_memory_transport
 from rayrdma.actors.laboratory.observing import RoundRecord, observe
-from rayrdma.actors.laboratory.wiring import InstanceReport, Wiring
+from rayrdma.actors.laboratory.reports import InstanceReport
+from rayrdma.actors.laboratory.wiring import Wiring
 from rayrdma.laboratory.results.recording import Recording
 from tests.laboratory.checks.cases import SpinLock
 
@@ -23,7 +24,7 @@ def test_the_result_says_that_the_order_is_unknown():
     participants = SimpleNamespace(uses_verbs=True)
     coordinator = SimpleNamespace(_round=object(), _wiring=Wiring.of(scenario), _participants=participants)
     _, why_no_trace = CoordinatorHost._collect_traces(coordinator, [])
-    reports = [InstanceReport(id, False, None, 0, 0.0, 0.0, False, "", None, settled=True) for id in range(3)]
+    reports = [InstanceReport(id, has_returned=True, has_finished=True) for id in range(3)]
     recording = Recording(scenario, "ray", None)
     recording.add(observe(scenario, RoundRecord(reports, why_no_trace=why_no_trace)))
     assert recording.judgement.verdict == "unknown"

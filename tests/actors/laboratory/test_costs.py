@@ -61,10 +61,10 @@ def test_the_counts_are_those_of_the_trace(name, per_actor):
 
 
 @on_ray
-@pytest.mark.parametrize(("at", "uncounted"), [(0, 0), (After("write", 1), 1)])
-def test_a_result_says_whose_counts_died_with_their_actor(at, uncounted):
-    result = Experiment("protected-memory-paxos", faults=[Crash(process=0, at=at)], run=RunConfig("ray")).run()
-    assert (result.verdict, result.costs.uncounted) == ("decided", uncounted)
+def test_a_planned_kill_loses_no_counts():
+    faults = [Crash(process=0, at=After("write", 1))]
+    result = Experiment("protected-memory-paxos", faults=faults, run=RunConfig("ray")).run()
+    assert (result.verdict, result.costs.uncounted, result.losses) == ("decided", 0, [])
 
 
 def spending(origin_ns, turns, decided_ns=None):

@@ -7,6 +7,7 @@ import itertools
 import pytest
 
 from rayrdma.actors.laboratory.coordinator import Coordinator
+from rayrdma.laboratory.checks.observation import Holdup
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.regions import Value
 from rayrdma.protocols import ProtectedMemoryPaxos
@@ -28,7 +29,8 @@ def test_a_process_whose_code_never_returns_is_named_with_the_line(on_ray: str) 
     with Coordinator.start(scenario) as coordinator:
         observation = coordinator.run_round(1)
     assert {decided.process for decided in observation.decisions} == {0, 2}
-    (wait,) = observation.undecided.values()
+    assert (observation.holdup, observation.undecided) == (Holdup.OWN_CODE, {})
+    (wait,) = observation.late.values()
     assert wait.startswith("its own code to return (")
     assert "test_hanging.py, line " in wait
     assert ", in propose: " in wait

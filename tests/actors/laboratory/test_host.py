@@ -33,7 +33,7 @@ from rayrdma.laboratory.simulator.engine import simulate
 from rayrdma.model.regions import ENCODE
 from rayrdma.protocols.dissemination import Decision as Word
 from rayrdma.transports import links
-from tests.actors.laboratory.hosts import decisions, hosts_of, run_round
+from tests.actors.laboratory.hosts import await_finish, decisions, hosts_of, run_round
 from tests.actors.leftovers import wait_for
 from tests.protocols.graphs.runs import ring
 
@@ -70,7 +70,7 @@ def test_a_broadcast_crosses_a_link_once_and_each_host_decodes_it_once(monkeypat
 
 
 @pytest.mark.parametrize("tcp", [False, True], ids=["one node", "several nodes"])
-def test_a_message_of_16_mib_arrives_whole_and_in_order(monkeypatch, tcp):
+def test_a_message_of_16_mib_arrives_whole_and_in_order(tcp):
     texts = ["short", "0123456" * ((16 << 20) // 7 - 10), "y" * channel.BUNDLE_BYTES, "last"]
 
     async def compare(process):
@@ -78,7 +78,6 @@ def test_a_message_of_16_mib_arrives_whole_and_in_order(monkeypatch, tcp):
             process.broadcast(Word(text))
         return [(await process.receive(Word))[1].value for _ in texts] == texts
 
-    monkeypatch.setattr(router, "MESSAGE_BYTES", 16 << 20, raising=False)
     assert decisions(scenario_of(compare), *HALVES, tcp=tcp) == dict.fromkeys(range(4), True)
 
 
@@ -113,7 +112,7 @@ def test_messages_of_a_later_round_wait_for_it_and_those_of_an_earlier_one_are_d
         for instance in 1, 3, 2:
             parcel = Parcel(0, [2, 3], 1, ENCODE(Word(instance)))
             first._outboxes["messages"].offer(2, Bundle(instance, 0, [parcel]))
-        assert [second.run_round(instance, 30, 0)[0].value for instance in (2, 3)] == ["p0: 2", "p0: 3"]
+        assert [second.run_round(instance, 30, 0).processes[0].value for instance in (2, 3)] == ["p0: 2", "p0: 3"]
 
 
 @pytest.mark.parametrize("is_lost", [False, True], ids=["late", "lost"])
@@ -130,13 +129,13 @@ def test_a_full_link_slows_only_its_sender_and_drops_nothing(monkeypatch, is_los
     monkeypatch.setattr(channel, "STALL_TIMEOUT_S", 1000)
     with hosts_of(scenario_of(stream), *HALVES) as (first, second), ThreadPoolExecutor() as threads:
         sending = threads.submit(first.run_round, 1, 30, 0)
-        wait_for(lambda: (status := first.status(1, (), 4)) and status.settled == {1}, "the sender's neighbour")
+        wait_for(lambda: (status := first.status(1, (), 4)) and status.finished == {1}, "the sender's neighbour")
         assert first._channel.unsent_bytes[0, 2] <= channel.MAX_UNSENT_BYTES + 61_000
         if is_lost:
             first.status(1, [2], 2)
         else:
             assert run_round([second])[2].decided
-        assert sending.result()[0].decided
+        assert sending.result().processes[0].decided
 
 
 @pytest.mark.parametrize("elects", [False, True])
@@ -219,8 +218,8 @@ def test_a_stalled_host_blocks_no_other_and_gets_its_messages_later(monkeypatch)
     monkeypatch.setattr(channel, "STALL_TIMEOUT_S", 0.05)
     with hosts_of(scenario_of(stream), *HALVES) as (first, second), ThreadPoolExecutor() as threads:
         threads.submit(first.run_round, 1, 30, 0)
-        first.settled(1)
-        assert first.status(1, (), 4).settled == {0, 1}
+        await_finish(first, 1)
+        assert first.status(1, (), 4).finished == {0, 1}
         assert run_round([second])[3].decided
 
 

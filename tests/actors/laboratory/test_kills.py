@@ -9,7 +9,7 @@ import threading
 import pytest
 
 from rayrdma.actors.laboratory.coordinator import Coordinator
-from rayrdma.laboratory.checks.observation import Observation
+from rayrdma.laboratory.checks.observation import Holdup, Observation
 from rayrdma.laboratory.checks.registry import check
 from rayrdma.laboratory.experiment import Experiment, RunConfig
 from rayrdma.laboratory.faults.plan import After, Crash, Pause
@@ -38,7 +38,7 @@ def all_decide(observation: Observation) -> bool:
 @pytest.mark.sampled
 @TRANSPORTS
 def test_one_killed_memory_of_three_changes_nothing_and_two_block(on_ray: str, transport: str) -> None:
-    with Coordinator.start(scenario(transport, timeout=1.0)) as coordinator:
+    with Coordinator.start(scenario(transport)) as coordinator:
         assert all_decide(coordinator.run_round(1))
         os.kill(coordinator.pids()["m2"], signal.SIGKILL)
         for instance in range(2, 12):
@@ -48,6 +48,7 @@ def test_one_killed_memory_of_three_changes_nothing_and_two_block(on_ray: str, t
         wait_for(lambda: coordinator.dead() == ([], [0, 2]), "the coordinator to notice the death of m0")
         blocked = coordinator.run_round(12)
     assert blocked.decisions == []
+    assert blocked.losses == ["node0 has lost m2", "node0 has lost m0"]
     assert blocked.undecided[0] == "needs 2 of 3 memories, 1 alive"
     assert set(blocked.undecided) == {0, 1, 2}
 
@@ -55,12 +56,11 @@ def test_one_killed_memory_of_three_changes_nothing_and_two_block(on_ray: str, t
 @pytest.mark.slow
 def test_planned_crashes_of_memories(on_ray: str) -> None:
     faults = [Crash(memory=2, at=0.0), Crash(memory=1, at=0.5)]
-    result = Experiment(
-        ProtectedMemoryPaxos, faults=faults, run=RunConfig("ray", "shm", rounds=1_000_000, timeout=1.0)
-    ).run()
+    result = Experiment(ProtectedMemoryPaxos, faults=faults, run=RunConfig("ray", "shm", rounds=1_000_000)).run()
     assert (result.verdict, result.exit_code) == ("blocked", 2)
     assert "needs 2 of 3 memories, 1 alive" in result.reason
     assert (result.faults, result.never_struck) == (["m2@0", "m1@0.5"], [])
+    assert result.losses == []
     assert result.rounds > 1, "with one crashed memory it decides"
     assert {round.first_decision_delays for round in result.round_log[:-1]} & {2}
     assert all(round.decided == 3 for round in result.round_log[:-1])
@@ -74,7 +74,7 @@ def test_a_memory_that_answers_by_itself_can_crash_right_after_an_operation(on_r
         ProtectedMemoryPaxos, faults=faults, run=RunConfig("ray", "ray-channel", rounds=20, timeout=10.0)
     ).run()
     assert (result.verdict, result.rounds) == ("decided", 20)
-    assert result.never_struck == list(map(str, never))
+    assert (result.never_struck, result.losses) == (list(map(str, never)), [])
 
 
 @pytest.mark.slow
@@ -110,7 +110,8 @@ def test_a_stopped_process_that_stays_stopped_is_reported_after_the_time_out(on_
         os.kill(stopped, signal.SIGSTOP)
         observation = coordinator.run_round(1)
         assert {decided.process for decided in observation.decisions} == {0, 1}
-        assert observation.undecided == {2: "its actor to answer"}
+        assert (observation.holdup, observation.late) == (Holdup.SLOW_ACTOR, {2: "its actor to answer"})
+        assert (observation.undecided, observation.losses) == ({}, [])
         os.kill(stopped, signal.SIGCONT)
         assert all_decide(coordinator.run_round(2))
 

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.live
 @pytest.mark.parametrize("transport", ["shm", "ray-channel"])
 def test_who_is_cut_off_is_not_waited_for_and_comes_back(transport: str, on_ray: str) -> None:
     cut = Partition((("p0", "m0"), ("p1", "p2", "m1", "m2")), 0, 3)
-    run = RunConfig("ray", transport)
+    run = RunConfig("ray", transport, rounds=1_000_000)  # the last round would wait for the end of the partition
     with Coordinator.start(Experiment("protected-memory-paxos", run=run, faults=[cut]).scenario()) as coordinator:
         first = coordinator.run_round(1)
         assert {decided.process for decided in first.decisions} == {1, 2}

@@ -15,7 +15,8 @@ from rich.console import Console
 
 from rayrdma.actors.laboratory.host.process_group import ProcessGroup
 from rayrdma.actors.laboratory.observing import RoundRecord, observe
-from rayrdma.actors.laboratory.wiring import InstanceReport, Wiring
+from rayrdma.actors.laboratory.reports import InstanceReport, TimedDecision
+from rayrdma.actors.laboratory.wiring import Wiring
 from rayrdma.laboratory.faults.byzantine import BEHAVIOURS
 from rayrdma.laboratory.faults.plan import Byzantine
 from rayrdma.laboratory.inputs.scenario import Scenario
@@ -26,6 +27,7 @@ from rayrdma.model.outcomes import NAK
 from rayrdma.model.permissions import exclusive_writer
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Region, Value
+from rayrdma.model.trace import Decided
 from rayrdma.transports.connection import PENDING, Call
 
 
@@ -88,14 +90,15 @@ def test_a_report_counts_the_refusals_of_its_round(folder: str) -> None:
             loop.connections.add(number, partial(ThroughDevice, memory))
         loop.connect_peers([loop.as_peer()], {})
         for instance in (1, 2, 3):
-            reports = loop.run_round(instance, 30.0, time.perf_counter_ns())
+            reports = loop.run_round(instance, 30.0, time.perf_counter_ns()).processes
             assert [report.refused_by_devices for report in reports] == [0, 4]
     finally:
         loop.close()
 
 
 def report(process: int, refused: int) -> InstanceReport:
-    return InstanceReport(process, True, "v0", 2, 0.1, 1.0 + process, False, "", None, refused_by_devices=refused)
+    decisions = [TimedDecision(process, Decided(0.1, process, "v0", 2))]
+    return InstanceReport(process, decisions, has_returned=True, has_finished=True, refused_by_devices=refused)
 
 
 @pytest.mark.parametrize(

@@ -18,15 +18,11 @@ class Began(Record, frozen=True):
     times: int
 
 
-class Done(Record, frozen=True):
-    """The sender decides in this step."""
-
-
 class CountsItsLives(Protocol):
     """Everybody decides how often p1 has begun, which it tells from the second time on. All propose 2."""
 
     name = "counts-its-lives"
-    messages = (Began, Done)
+    messages = (Began,)
     recovers = True
 
     async def propose(self, value: Value) -> None:
@@ -35,13 +31,6 @@ class CountsItsLives(Protocol):
         if process.id == 1 and times > 1:
             process.broadcast(Began(times))
         _, began = await process.receive(Began)
-        if (
-            process.id == 0
-        ):  # a round does not wait for restarted processes, so the one that never restarts decides last
-            await process.receive(Done)
-            await process.receive(Done)
-        else:
-            process.send(0, Done())
         process.decide(began.times)
 
 

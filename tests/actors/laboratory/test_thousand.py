@@ -70,19 +70,20 @@ def test_all_kinds_of_fault_together(on_ray):
 
 def test_the_worst_set_is_survived_up_to_the_bound_and_a_blocked_run_is_explained_briefly(on_ray):
     assert experiment(MMPaxosLinear, CrashSet("worst")).run().verdict == "decided"
-    result = experiment(MMPaxosLinear, CrashSet("worst", 0.95), timeout=4).run()
+    result = experiment(MMPaxosLinear, CrashSet("worst", 0.95)).run()
     assert result.verdict == "blocked"
     assert "of 1000, needs > 500" in result.reason
     assert len(result.reason) < 500
 
 
 def test_lost_hosts_are_survived_or_named(on_ray):
-    with Coordinator.start(experiment(timeout=10).scenario()) as coordinator:
+    with Coordinator.start(experiment().scenario()) as coordinator:
         os.kill(coordinator.pids()["p0"], signal.SIGKILL)
         assert len(coordinator.run_round(1).decisions) == 500
         os.kill(coordinator.pids()["m0"], signal.SIGKILL)
-        assert len(coordinator.run_round(2).undecided) == 500
-        assert coordinator.circumstances() == ["node0 has lost 500 processes (p0-p499) and 500 memories (m0-m499)"]
+        observation = coordinator.run_round(2)
+    assert len(observation.undecided) == 500
+    assert observation.losses == ["node0 has lost 500 processes (p0-p499)", "node0 has lost 500 memories (m0-m499)"]
 
 
 class Spinning(MMPaxosLinear):

@@ -148,7 +148,7 @@ def test_an_accident_is_never_the_behaviour_of_the_protocol(protocol, changes, v
 
 @pytest.mark.parametrize("holdup", Holdup)
 def test_a_round_that_had_not_come_to_rest_is_not_blocked(holdup):
-    result = judged(acting("decide", "wait"), holdup=holdup)
+    result = judged(acting("decide", "wait"), holdup=holdup, undecided={}, late={1: "a timer"})
     assert (result.verdict, result.cause.name) == ("unknown", holdup.name)
     assert "; p1 waits for" in result.reason
     assert judged(acting("differ"), holdup=holdup).verdict == "violated"

@@ -23,7 +23,9 @@ from rayrdma.actors.laboratory.devices import shared_device, why_no_device
 from rayrdma.actors.laboratory.host.process_group import ProcessGroup
 from rayrdma.actors.laboratory.memory_layout import MemoryLayout
 from rayrdma.actors.laboratory.observing import RoundRecord, observe
-from rayrdma.actors.laboratory.wiring import InstanceReport, Wiring
+from rayrdma.actors.laboratory.reports import HostReport, InstanceReport, Progress
+from rayrdma.actors.laboratory.wiring import Wiring
+from rayrdma.actors.process.live_process import kill_this_process
 from rayrdma.laboratory.checks.observation import Observation
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.transports.verbs.agent import VerbsMemory
@@ -166,7 +168,7 @@ class Member(ProcessGroup):
     def __init__(self, wiring: Wiring, id: int) -> None:
         super().__init__(wiring, [id], HERE)
         self._rounds = ThreadPoolExecutor(1)
-        self._round: Future[list[InstanceReport]] | None = None
+        self._round: Future[HostReport] | None = None
 
     def dial(self, agents: Sequence[Sequence[str]], secret: str) -> None:
         """Connect to every memory in its reach."""
@@ -175,12 +177,18 @@ class Member(ProcessGroup):
 
     def begin_round(self, instance: int, timeout: float, epoch_ns: int) -> None:
         """Start a round, and go on taking calls."""
-        self._round = self._rounds.submit(self.run_round, instance, timeout, epoch_ns)
+        self._round = self._rounds.submit(self._run_or_die, instance, timeout, epoch_ns)
+
+    def _run_or_die(self, instance: int, timeout: float, epoch_ns: int) -> HostReport:
+        report = self.run_round(instance, timeout, epoch_ns)
+        if report.crashed:  # no coordinator is there to kill it
+            kill_this_process()
+        return report
 
     def reports(self) -> list[InstanceReport]:
         """Return when the round is over."""
         assert self._round is not None
-        return self._round.result()
+        return [*self._round.result().processes]
 
     def looks(self) -> dict[str, Any]:
         """What its connections know about themselves."""
@@ -268,7 +276,7 @@ class Fleet:
         lawless = self.scenario.byzantine()
         correct = {process: fork for process, fork in self._live().items() if process not in lawless}
         if self.scenario.protocol.goes_on:
-            self._ask(correct, "settled", instance)
+            self._ask(correct, "await_progress", instance, Progress())
             self._ask(self._live(), "end_round", instance)
         reports = self._ask(correct, "reports")
         others = {process: fork for process, fork in self._live().items() if process in lawless}

@@ -1,0 +1,153 @@
+"""The plain data with which the hosts of processes describe a round to the coordinator."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from rayrdma.actors.laboratory.by_value import dump_result, load_result
+from rayrdma.actors.laboratory.ledger import Spending
+from rayrdma.laboratory.checks.observation import Holdup
+from rayrdma.laboratory.faults.plan import Fault
+from rayrdma.model.regions import Value
+from rayrdma.model.trace import Decided
+
+
+class Progress(NamedTuple):
+    """What holds for all live, correct processes of a host.
+
+    Attributes:
+        has_returned: whether they have returned, and the round awaits no restart of theirs.
+        has_finished: whether they have finished, by the rule of `rayrdma.model.finishing`.
+    """
+
+    has_returned: bool = False
+    has_finished: bool = False
+
+
+@dataclass(frozen=True)
+class HostStatus:
+    """The state of a host of processes during a round.
+
+    Attributes:
+        unfinished: the live, correct processes that have not finished.
+        finished: those that have.
+        turns: the number of turns that its processes have started.
+        current: the process that is taking its turn, or None.
+        place: the source location that it is executing, if its turn has lasted since the previous status.
+        activity: a count that grows with whatever its processes do, apart from reading memories.
+        is_expecting: whether one of them waits for a timer or the end of a pause, or a message is being held back.
+        expects_fault: whether a planned fault of one of them is due before the timeout.
+        trusted: the `fingerprint` of the processes that Omega trusts, or None if the protocol elects nobody.
+        passed_probe: the number of the current `RestProbe` if all its processes have passed that, otherwise 0.
+        sent, received: the number of frames of this round, by the host at the other end.
+        empty_polls: how often the host has looked for a frame and found none.
+        unanswered: the number of the batch that is in flight to each memory actor, by one of its memories.
+    """
+
+    instance: int
+    unfinished: set[int]
+    finished: set[int]
+    crashed: set[int]
+    turns: int
+    current: int | None
+    place: str
+    activity: int
+    is_expecting: bool
+    expects_fault: bool
+    trusted: int | None
+    passed_probe: int
+    sent: Mapping[int, int]
+    received: Mapping[int, int]
+    empty_polls: int
+    unanswered: Mapping[int, int]
+
+
+def fingerprint(processes: Sequence[int]) -> int:
+    """Return a number that stands for a sorted list of ids, so that a status stays small in a large run."""
+    return hash(tuple(processes))
+
+
+class TimedDecision(NamedTuple):
+    """A decision, with the nanoseconds since the round began on its host."""
+
+    at_ns: int
+    event: Decided
+
+
+@dataclass(frozen=True)
+class InstanceReport:
+    """The outcome of one protocol instance at one process.
+
+    Attributes:
+        decisions: those of all its incarnations, in order, without the ones that it has repeated after a restart.
+        stopped: whether it has crashed.
+        has_returned: whether its protocol's code has returned.
+        has_finished: whether it has finished, by the rule of `rayrdma.model.finishing`.
+        waiting_for: what keeps it from finishing or, after that, from returning.
+        holdup: set if its actor or its own code, and not the protocol, keeps it from taking a step.
+        absent: the reason why the round did not wait for this unfinished process. Empty if it did wait.
+        events: the process's recorded events, packed by `dump_result`, or None if it records none.
+        signatures: the number of signatures that the process created, and the number that it verified.
+        refusals: the number of times that the process rejected another process's claim as invalid.
+        refused_by_devices: the number of its operations that the memories' RDMA devices rejected.
+        rounds_taken: the number of rounds that a randomized protocol needed.
+        restarts: how often it has restarted during the instance.
+        delivered: the number of messages that reached the process before it returned.
+        spending: its costs, or None if its actor did not report.
+    """
+
+    process: int
+    decisions: Sequence[TimedDecision] = ()
+    stopped: bool = False
+    has_returned: bool = False
+    has_finished: bool = False
+    waiting_for: str = ""
+    holdup: Holdup | None = None
+    absent: str = ""
+    events: bytes | None = None
+    signatures: tuple[int, int] = (0, 0)
+    refusals: int = 0
+    refused_by_devices: int = 0
+    rounds_taken: int = 0
+    restarts: int = 0
+    delivered: int = 0
+    spending: Spending | None = None
+
+    @property
+    def decided(self) -> bool:
+        """Whether the process has made a decision."""
+        return bool(self.decisions)
+
+    @property
+    def value(self) -> Value:
+        """The value of its last decision, or None."""
+        return self.decisions[-1].event.value if self.decisions else None
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # A decided value may be of the user's own class, which Ray cannot pickle.
+        return _load_report, (dump_result([*vars(self).values()]),)
+
+
+def _load_report(data: bytes) -> InstanceReport:
+    return InstanceReport(*load_result(data))
+
+
+@dataclass(frozen=True)
+class HostReport:
+    """The outcome of one round at one host. Times are in seconds since the host began the first round.
+
+    Attributes:
+        processes: the reports of the processes that were alive when the round began.
+        crashed: all of its processes that have crashed, in any round.
+        applied: the planned faults that it has applied since its previous report, with their times.
+        last_active_s: the time of the last turn in which a process did anything.
+        sent: the number of frames that it has sent to each other host.
+    """
+
+    processes: Sequence[InstanceReport]
+    crashed: Collection[int]
+    applied: Mapping[Fault, float]
+    last_active_s: float
+    sent: Mapping[int, int]
