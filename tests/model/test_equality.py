@@ -1,15 +1,18 @@
 """Which decisions agree."""
 
+from typing import Any
+
 import numpy as np
 import pytest
 
 from rayrdma import Experiment, Protocol, Record, explore, k_set_agreement
+from rayrdma.laboratory.studies.exploration.exhaustion import explore_all
 from rayrdma.model.equality import same_value, value_key
 
 
 class Pair(Record):
-    one: object
-    other: object = None
+    one: Any
+    other: Any = None
 
 
 @pytest.mark.parametrize(
@@ -65,6 +68,23 @@ def test_different_decisions_in_slots_that_never_overlap_show_no_agreement():
     (line,) = explore(BallotAsSlot, 50).untested
     assert "decided in no common slot" in line
     assert Experiment(BallotAsSlot, ["a"] * 3).run().verdict == "decided"
+
+
+class RacesInSlotOne(Protocol):
+    """Each process decides the first value that it hears, and then all agree on the second slot."""
+
+    name = "races-in-slot-one"
+    needs_memories = elects = False
+    messages = (Pair,)
+
+    async def propose(self, value):
+        self.process.broadcast(Pair(value))
+        self.process.decide((await self.process.receive(Pair))[1].one, slot=1)
+        self.process.decide("v0", slot=2)
+
+
+def test_an_exhaustive_search_compares_every_slot():
+    assert explore_all(RacesInSlotOne).verdict == "violated"
 
 
 def test_a_chain_of_common_slots_shows_agreement():

@@ -25,9 +25,10 @@ from rayrdma.laboratory.simulator.watchdog import Watchdog
 from rayrdma.model.graph import graph_from_edges
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.shared_state import SharedState
-from rayrdma.model.trace import Noted
+from rayrdma.model.trace import Decided, Noted
 
 from .automata import ProcessOutcome
+from .local import SLOT_NOTE
 from .script import Script
 from .space import Path, Space, Traversal
 from .symmetry import Asymmetric
@@ -206,6 +207,8 @@ def _simulated(observation: Observation, n: int) -> list[ProcessOutcome]:
     for event in observation.trace:
         if isinstance(event, Noted) and event.process not in observation.byzantine:
             notes[event.process].append((event.what, event.value))
+        elif isinstance(event, Decided) and event.slot:
+            notes[event.process].append((SLOT_NOTE, (event.slot, event.value)))
     return [
         ProcessOutcome(process in decisions, decisions.get(process), tuple(noted))
         for process, noted in enumerate(notes)

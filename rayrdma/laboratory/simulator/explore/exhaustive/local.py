@@ -22,6 +22,7 @@ from rayrdma.model.trace import snapshot
 from rayrdma.model.waits import Change, Leadership, Sleep, Watch
 
 FIRST_LEADER = 0
+SLOT_NOTE = "decides in a slot"
 
 
 def seed_of(scenario: Scenario) -> str:
@@ -38,7 +39,7 @@ class LocalProcess(Process):
             at once.
         issued: the operations issued since the caller last cleared this list.
         sent: the (receiver, message) pairs sent since the caller last cleared this list.
-        notes: the (key, value) notes that the process recorded for the checks.
+        notes: the (key, value) notes that the process recorded for the checks, and its decisions in slots.
     """
 
     def __init__(self, scenario: Scenario, id: int, regions: Mapping[str, Region], byzantine: bool) -> None:
@@ -164,6 +165,8 @@ class LocalProcess(Process):
     def _on_decide(self) -> None:
         if self.byzantine:  # a Byzantine process's decision does not count
             self.decided = False
+        elif self.slot:  # two runs that differ only in an earlier slot must not count as one outcome
+            self.notes.append((SLOT_NOTE, (self.slot, self.decision)))
 
     def memory_answers(self, memory: int) -> bool:
         return True
