@@ -12,6 +12,7 @@ from rayrdma.laboratory.faults.behaviour import Behaviour
 from rayrdma.laboratory.faults.byzantine import check_behaviour_fits
 from rayrdma.laboratory.faults.plan import Byzantine, CrashSet, Fault, MachineCrash, check_faults
 from rayrdma.laboratory.inputs.event_limit import default_event_limit
+from rayrdma.laboratory.log_harness.replicated_log import ReplicatedLog
 from rayrdma.model.errors import UsageError
 from rayrdma.model.graph import Graph
 from rayrdma.model.protocol import Protocol, regions_of
@@ -69,7 +70,8 @@ class Scenario:
             _check_input(value)
         if self.memories < 0:
             raise UsageError(f"a run cannot have {self.memories} memories; use 0 or more")
-        if self.protocol.binary and not all(type(value) is int and value in (0, 1) for value in self.inputs):
+        proposals = self.inputs[-self.protocol.clients :]  # all of them if there are no clients
+        if self.protocol.binary and not all(type(value) is int and value in (0, 1) for value in proposals):
             raise UsageError(f"{self.protocol.name} decides 0 or 1; use only these as inputs (--inputs 0,1,1)")
         if self.graph is not None and not self.graph.n == self.n == self.memories:
             raise UsageError(
@@ -91,7 +93,7 @@ class Scenario:
                 f"{self.protocol.name} moves between {sets} sets of memories, and {self.memories} cannot be divided "
                 f"evenly; use a multiple of {sets} (--memories {3 * sets})"
             )
-        client_names = self.inputs[-self.protocol.clients :] if self.protocol.clients else ()
+        client_names = proposals if issubclass(self.protocol, ReplicatedLog) else ()
         if len(set(client_names)) < len(client_names) or any(
             len(str(value)) > MAX_CLIENT_NAME_CHARACTERS for value in client_names
         ):

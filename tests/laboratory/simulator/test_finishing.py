@@ -176,5 +176,9 @@ def test_clients_need_not_decide_and_do_not_turn_validity_off(invents, verdict):
     assert Experiment(type("Mine", (Proposers,), {"invents": invents})).run().verdict == verdict
 
 
+def test_clients_may_have_equal_inputs():
+    assert Experiment(Proposers, ["v1", "v1"]).run().verdict == "decided"
+
+
 def test_clients_add_no_tolerance():
     assert tolerated_failures(type("Service", (Tickets,), {"clients": 8}), 11, 0).processes == 1
