@@ -7,6 +7,8 @@ import asyncio
 import os
 from contextlib import suppress
 
+import ray
+
 import rayrdma
 from rayrdma import *  # noqa: F403
 from rayrdma.checks import history
@@ -51,6 +53,15 @@ async def hang(purse):
     return purse.add(1000)
 
 
+@rayrdma.step
+async def ask_step_worker():
+    return rayrdma.together.__name__
+
+
+def ask_task():
+    return together.__name__  # noqa: F405
+
+
 class Treasurer:
     def __init__(self, purse):
         self.purse = purse
@@ -67,6 +78,9 @@ class Treasurer:
     async def pay_when_approved(self, coins):
         await self.approved.wait()
         return rayrdma.together.__name__, pay(self.purse, coins)
+
+    async def ask_workers(self):
+        return await ask_step_worker(), await ray.remote(num_cpus=0)(ask_task).remote()
 
     async def give_up(self):
         with suppress(TimeoutError):

@@ -14,7 +14,14 @@ from storing import FIRST_SEED, capture, create, hide_path, store_all
 
 SOURCE = Path(__file__).with_name("guild.py").read_text()
 SCRIPT = """
-import rayrdma
+import ray, rayrdma
+
+@rayrdma.step
+async def ask_step_worker():
+    return rayrdma.together.__name__
+
+def ask_task():
+    return rayrdma.together.__name__
 
 class Scribe:
     def __init__(self):
@@ -26,6 +33,9 @@ class Scribe:
         option = rayrdma.replicated(shares="guild")
         self.lines.append((rayrdma.together.__name__, callable(option), hasattr(schedule, "Jitter")))
         return self.lines
+
+    async def ask_workers(self):
+        return await ask_step_worker(), await ray.remote(num_cpus=0)(ask_task).remote()
 """
 """A script's class is stored as bytecode, without a module."""
 
@@ -52,6 +62,7 @@ def store(cluster):
         with_id(treasurer.pay_when_approved, phase).remote(100)
         cluster.advance(SETTLE_S)
     assert treasurer.found_branch() == [1, 2, ["p0@0"]]
+    assert treasurer.ask_workers() == scribe.ask_workers() == ("transaction", "transaction")
     capture(cluster, "guild", *names)
 
 

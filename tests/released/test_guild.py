@@ -55,6 +55,7 @@ def check_guild(**options: Any) -> None:
     assert (purse.add(0), purse.note()) == (10, ["p0@0", "p1@0", "p2@0"])
     assert scribe.write() == [LINE] * 3
     assert treasurer.found_branch() == [1, 2, ["p0@0"]]
+    assert treasurer.ask_workers() == scribe.ask_workers() == ("transaction", "transaction")
     check_waiting_payments(treasurer)
     assert treasurer.pay(5) == [5, 10, 215]  # the steps that it gave up on have not run again
 
