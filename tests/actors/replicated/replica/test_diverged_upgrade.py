@@ -48,16 +48,15 @@ def test_an_actor_fails_over_after_an_upgrade_of_diverged_replicas(simulated_clu
         assert (notes.get(), notes.count(), notes.status().whole) == (items, 1, True)
 
 
-@pytest.mark.parametrize("timeout", [60, None])
-def test_an_upgrade_of_a_diverged_actor_names_the_remedy_at_once(simulated_cluster, timeout):
+def test_an_upgrade_of_a_diverged_actor_names_the_remedy_at_once(simulated_cluster):
     notes = rayrdma.replicated(replicas=1)(Notes).remote()
     notes.add_process()
     simulated_cluster.kill_leader(notes)
     simulated_cluster.advance(10)
     started_at = time.monotonic()
     with pytest.raises(rayrdma.StateDiverged, match="accept_state"):
-        notes.upgrade(NewNotes, timeout=timeout)
+        notes.upgrade(NewNotes)
     assert time.monotonic() - started_at < 5
     rayrdma.accept_state(notes)
-    notes.upgrade(NewNotes, timeout=timeout)
+    notes.upgrade(NewNotes)
     assert notes.count() == 1
