@@ -24,6 +24,11 @@ LOCK = ".sweep-lock"
 FORMULA_STARTS = "=", "+", "-", "@", "'"
 """A spreadsheet would evaluate a cell that starts so. Such text gets an apostrophe in front, as does an apostrophe."""
 
+MISSING_VALUES = frozenset((
+    "#N/A", "#N/A N/A", "#NA", "1.#IND", "1.#QNAN", "<NA>", "N/A", "NA", "NULL", "NaN", "None", "n/a", "nan", "null",
+))  # fmt: skip
+"""pandas would read such text as a missing value, so it gets an apostrophe too."""
+
 
 class FolderInUse(UsageError):
     """Another sweep is running in the folder."""
@@ -150,7 +155,7 @@ def _as_text(cell: Any) -> Any:
         return cell
     if not cell.isprintable():  # a row must stay one line
         cell = "".join(each if each.isprintable() else repr(each)[1:-1] for each in cell)
-    return f"'{cell}" if cell.startswith(FORMULA_STARTS) else cell
+    return f"'{cell}" if cell.startswith(FORMULA_STARTS) or cell in MISSING_VALUES else cell
 
 
 @contextmanager
