@@ -103,9 +103,10 @@ class _Worker:
         self.hash_seed = hash_seed
         self._connection, remote = Pipe()
         watched, self._lifeline = Pipe(duplex=False)
+        options = ["-B"] if sys.dont_write_bytecode else []
         with remote, watched:
             self.process = subprocess.Popen(
-                [sys.executable, "-W", "ignore", "-c", _PROGRAM, str(remote.fileno()), *map(str, sys.path)],
+                [sys.executable, *options, "-W", "ignore", "-c", _PROGRAM, str(remote.fileno()), *map(str, sys.path)],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 env=os.environ | {"PYTHONHASHSEED": str(hash_seed)},

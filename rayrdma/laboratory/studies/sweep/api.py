@@ -6,7 +6,7 @@ import importlib
 import warnings
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from numbers import Real
 from pathlib import Path
@@ -14,7 +14,7 @@ from typing import Any
 
 import msgspec
 
-from rayrdma.clusters.isolation import call_isolated
+from rayrdma.clusters.isolation import TimedOut, WorkerCrashed, call_isolated, end_idle_workers
 from rayrdma.laboratory.inputs.scenario import check_choice
 from rayrdma.laboratory.results.quantities import format_count
 from rayrdma.laboratory.results.result import DONE, UNKNOWN, VIOLATED, exit_code_of
@@ -33,7 +33,7 @@ from .grid import (
     SweptProtocol,
     is_in_job_directory,
 )
-from .measure import Measured, check_live, failure_row, measure, measure_live, prove_bound
+from .measure import Measured, check_live, failure_row, find_used_files, measure, measure_live, prove_bound
 from .pools import CallersThread, Countdown, Pool, Progress, local_pool, run_all, widest_pool
 from .rows import ERROR, INVALID, LOST, NO_GRAPH, PROBLEMS, TIMEOUT, Point
 from .saved import RESULTS, SavedRows
@@ -134,7 +134,7 @@ class Sweep:
         elif isinstance(timeout, Real):
             timeout = float(timeout)
         settings = Settings(engine, crash, schedule, memories, transport, timeout, max_events)
-        swept = [SweptProtocol.of(protocol) for protocol in _as_list("protocols", protocols)]
+        swept = [SweptProtocol.of(protocol, engine) for protocol in _as_list("protocols", protocols)]
         names = [_as_name(topology) for topology in _as_list("topologies", topologies)]
         degrees = [require_integer(degree, "a degree", 0) for degree in _as_list("degrees", degrees)]
         if names and swept and not any(protocol.needs_graph for protocol in swept):
@@ -150,8 +150,8 @@ class Sweep:
     def run(self, out: Path | str, progress: Progress | None = None) -> SweepResult:
         """Run the points that a folder lacks, save each at once, and write the page and the figures.
 
-        A point that fails becomes a row with its reason. An edited protocol, or a last line that was cut off, causes a
-        `UserWarning`.
+        A point that fails becomes a row with its reason. An edited protocol, a bound that cannot be computed, or a last
+        line that was cut off, causes a `UserWarning`.
 
         Args:
             out: the sweep's folder. It is created if necessary.
@@ -178,6 +178,7 @@ class Sweep:
                 return self._report(folder, saved, len(pending), progress)
 
     def _run_points(self, pending: Sequence[Point], saved: SavedRows, progress: Progress | None) -> None:
+        end_idle_workers()  # those of an earlier sweep may have imported a file that has been edited since
         if self._grid.settings.engine != LIVE:
             with widest_pool(self._jobs, self._address) as pool:
                 bounds = self._prove_bounds(pool, pending, saved, progress)
@@ -187,7 +188,17 @@ class Sweep:
         with ray_session(self._address):
             with local_pool() as pool:
                 bounds = self._prove_bounds(pool, pending, saved, progress)
+            self._find_files_of_live_points(pending, saved)
             self._measure_all(CallersThread(), pending, bounds, saved, progress)
+
+    def _find_files_of_live_points(self, pending: Sequence[Point], saved: SavedRows) -> None:
+        """Save the files that the smallest point of each of the user's protocols reads."""
+        smallest = {point.protocol: point for point in sorted(pending, key=lambda point: -point.processes)}
+        for job in map(self._grid.job, smallest.values()):
+            if job.protocol.is_user_code:
+                with suppress(TimedOut, WorkerCrashed):  # the live run reports what is wrong with the point
+                    files = call_isolated(partial(find_used_files, job), timeout=job.settings.timeout)
+                    saved.add_files(job.point.protocol, files)
 
     def _prove_bounds(
         self, pool: Pool, pending: Sequence[Point], saved: SavedRows, progress: Progress | None
@@ -200,7 +211,12 @@ class Sweep:
         unknown = [point for graph, point in examples.items() if graph not in bounds]
         countdown = Countdown(progress if unknown else None, "proving the graphs' bounds", 0, len(unknown))
         for point, result in run_all(pool, unknown, lambda point: partial(prove_bound, self._grid.job(point))):
-            bounds[key(point)] = result()
+            try:
+                bounds[key(point)] = result()
+            except Exception as error:  # the runs need no bound, and may still succeed
+                bounds[key(point)] = None
+                graph = f"{point.topology} with n = {point.processes}"
+                warnings.warn(f"the bound of {graph} is unknown, so `tolerated` stays empty: {error}", stacklevel=1)
             countdown.advance()
         return bounds
 
@@ -212,11 +228,12 @@ class Sweep:
         countdown = Countdown(progress, "running points", len(saved.rows), grid.size)
         for point, result in run_all(pool, pending, lambda point: partial(run, grid.job(point)), grid.settings.timeout):
             try:
-                row, replay = result()
+                row, replay, files = result()
             except Exception as error:
-                row, replay = failure_row(grid.job(point), error, has_started=True), None
+                row, replay, files = Measured(failure_row(grid.job(point), error, has_started=True))
             if point.topology != NO_GRAPH:
                 row = msgspec.structs.replace(row, tolerated=bounds[grid.bound_key(point)])
+            saved.add_files(point.protocol, files or {})
             saved.add(row, replay)
             countdown.advance()
 

@@ -1,7 +1,8 @@
 """Digests the code that a protocol can reach, so that a sweep notices an edit.
 
 A digest of the file would not do. It would miss an edited helper module, and it would change with a comment, or with
-the number of seeds in a script that defines both the protocol and the sweep.
+the number of seeds in a script that defines both the protocol and the sweep. A class in a notebook has no file
+at all. `used_files` adds what a protocol loads only when it runs.
 """
 
 from __future__ import annotations

@@ -5,19 +5,23 @@ from __future__ import annotations
 import hashlib
 import math
 import shlex
+import sys
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
+from functools import partial
 from numbers import Real
 from typing import Any
 
-from rayrdma.actors.laboratory.by_value import dump
+from rayrdma.actors.laboratory import by_value
 from rayrdma.clusters.generators import MAX_GRAPH_PROCESSES
+from rayrdma.clusters.isolation import call_isolated
 from rayrdma.laboratory.faults.tolerance import has_graph_tolerance
 from rayrdma.laboratory.inputs.event_limit import check_event_limit
 from rayrdma.laboratory.inputs.reference import check_protocol, reference_to, resolve
 from rayrdma.laboratory.inputs.scenario import SCHEDULES, TRANSPORTS, check_choice
+from rayrdma.laboratory.results.repetition import is_user_code
 from rayrdma.laboratory.simulator.batch.shard import COMMON, LOCAL
-from rayrdma.model.errors import UsageError, require_integer
+from rayrdma.model.errors import EnvironmentProblem, UsageError, require_integer
 from rayrdma.model.protocol import Protocol
 from rayrdma.protocols.hybrid_ben_or import HybridBenOr, HybridBenOrCommonCoin
 from rayrdma.protocols.mm_paxos import MMPaxos
@@ -79,9 +83,10 @@ class SweptProtocol:
         reference: the protocol as the user has named it, for the command that repeats a run. It is empty for a user's
             class object, whose file may not define the same class.
         replayed_as: its reference in a replay file.
-        pickled: its class, for `by_value.load`.
+        pickled: its class or, if that cannot be pickled, its reference.
         coin: its entry in `ARRAY_COINS`, or None.
         has_graph_tolerance: whether its bound is the graph's Byzantine one, and not that for crashes.
+        added_paths: the entries that loading its file has added to ``sys.path``, each with its position.
     """
 
     name: str
@@ -92,24 +97,64 @@ class SweptProtocol:
     needs_graph: bool
     coin: str | None
     has_graph_tolerance: bool
+    is_user_code: bool
+    added_paths: tuple[tuple[int, str], ...]
 
     @classmethod
-    def of(cls, named: str | type[Protocol]) -> SweptProtocol:
+    def of(cls, named: str | type[Protocol], engine: str) -> SweptProtocol:
         """Load a protocol.
 
         Raises:
             UsageError, ProtocolError: there is no such protocol, or its file cannot be loaded.
         """
+        # A new worker sees the current version of a file, and has a fixed hash seed, so a list that is built from a set
+        # has the same digest at every start. The driver of a live run needs the file's modules itself.
+        if isinstance(named, str) and ":" in named and engine != LIVE:
+            return call_isolated(partial(cls._of, named, engine), is_fresh=True)
+        return cls._of(named, engine)
+
+    @classmethod
+    def _of(cls, named: str | type[Protocol], engine: str) -> SweptProtocol:
+        known_paths = {*sys.path}
         protocol = resolve(named) if isinstance(named, str) else check_protocol(named)
         absolute = reference_to(protocol)
         reference = named if isinstance(named, str) else absolute if absolute == protocol.name else ""
         replayed_as = reference if reference and is_in_job_directory(absolute) else absolute
         # The digest comes first, because it loads the modules that the protocol imports late.
         digest = digest_protocol(protocol, checks_files=isinstance(named, str))
-        pickled = dump(protocol, [protocol])
-        coin = ARRAY_COINS.get(protocol)
-        name, needs_graph = protocol.name, protocol.needs_graph
-        return cls(name, reference, replayed_as, pickled, digest, needs_graph, coin, has_graph_tolerance(protocol))
+        try:
+            pickled = by_value.dump(protocol, [protocol])
+        except UsageError:  # it uses a lock or an open file, say, so each worker must load the file itself
+            if not reference or engine == LIVE:
+                raise
+            pickled = by_value.dump(replayed_as, [])
+        return cls(
+            name=protocol.name,
+            reference=reference,
+            replayed_as=replayed_as,
+            pickled=pickled,
+            digest=digest,
+            needs_graph=protocol.needs_graph,
+            coin=ARRAY_COINS.get(protocol),
+            has_graph_tolerance=has_graph_tolerance(protocol),
+            is_user_code=is_user_code([protocol]),
+            added_paths=tuple((position, path) for position, path in enumerate(sys.path) if path not in known_paths),
+        )
+
+    def load(self) -> type[Protocol]:
+        """Return the class in a worker.
+
+        Raises:
+            EnvironmentProblem: the class could not be pickled, and this node lacks its file.
+        """
+        for position, path in self.added_paths:
+            if path not in sys.path:
+                sys.path.insert(position, path)
+        loaded: type[Protocol] | str = by_value.load(self.pickled)
+        try:
+            return resolve(loaded) if isinstance(loaded, str) else loaded
+        except UsageError as error:
+            raise EnvironmentProblem(f"{self.name} cannot be pickled, so every node needs its file: {error}") from error
 
 
 def is_in_job_directory(path: object) -> bool:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import gc
+from dataclasses import replace
 from threading import Event
 from typing import Any, NamedTuple
 
 import msgspec
 
-from rayrdma.actors.laboratory.by_value import load
 from rayrdma.clusters.capacity import NotEnoughMemory
 from rayrdma.clusters.isolation import TimedOut
 from rayrdma.clusters.tolerance import partition_bound
@@ -24,26 +24,30 @@ from rayrdma.laboratory.results.result import DECIDED, UNKNOWN, VIOLATED, Cause,
 from rayrdma.laboratory.studies.scale.ballots import run_ballots
 from rayrdma.laboratory.studies.scale.run import ScaleConfig, run_scale
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError, UsageError
-from rayrdma.model.protocol import Protocol, tolerated_failures
+from rayrdma.model.protocol import tolerated_failures
 from rayrdma.protocols.mm_broadcast import byzantine_tolerance
 from rayrdma.protocols.mm_paxos import MMPaxos
 
 from .grid import ARRAY, SIMULATED, Job
 from .rows import ERROR, INVALID, LOST, TIMEOUT, Row
 from .topologies import build_graph
+from .used_files import Digests, used_files, watching_files
 
 MAX_EXACT_PROCESSES = 40
 """The largest graph, in processes, whose exact tolerance the solver computes. That takes a few seconds."""
 DELAYS_PER_BEN_OR_ROUND = 6
 """In the array engine, each of a round's two phases is a swap and a message, for all processes together."""
+MAX_REHEARSED_EVENTS = 100_000
+"""How much of a live point is simulated to find its files."""
 _AT_TIMEOUT = Cause.STILL_ACTIVE, Cause.SLOW_ACTOR, Cause.OWN_CODE
 
 
 class Measured(NamedTuple):
-    """The row of a point, and the replay file of its violation if it has one."""
+    """The row of a point, the replay file of its violation if it has one, and the user's files that it has read."""
 
     row: Row
     replay: bytes | None = None
+    files: Digests | None = None
 
 
 def prove_bound(job: Job) -> int | None:
@@ -64,6 +68,20 @@ def prove_bound(job: Job) -> int | None:
 def measure(job: Job) -> Measured:
     """Run a point in the simulator or in the array engine."""
     gc.set_threshold(50_000, 20, 50)  # a trace has many objects, but no cycles
+    if not job.protocol.is_user_code:
+        return _measure(job)
+    with watching_files():
+        measured = _measure(job)
+    return measured._replace(files=used_files())
+
+
+def find_used_files(job: Job) -> Digests:
+    """Return the files that the start of a live point reads in the simulator. No hook sees what Ray's actors read."""
+    settings = replace(job.settings, engine=SIMULATED, transport="auto", max_events=MAX_REHEARSED_EVENTS)
+    return measure(replace(job, settings=settings)).files or {}
+
+
+def _measure(job: Job) -> Measured:
     started = Event()
     try:
         if job.settings.engine == ARRAY:
@@ -129,7 +147,7 @@ def _experiment(job: Job) -> Experiment:
         max_events=settings.max_events,
     )
     faults = [CrashSet(settings.crash, point.fraction)] if point.fraction else []
-    return Experiment(load(job.protocol.pickled), scaling=scaling, run=config, faults=faults)
+    return Experiment(job.protocol.load(), scaling=scaling, run=config, faults=faults)
 
 
 def result_row(job: Job, result: Result) -> Row:
@@ -143,8 +161,7 @@ def result_row(job: Job, result: Result) -> Row:
         reason = "the run reached its limit of events; raise --max-events"
     tolerated = None
     if job.family is None:
-        protocol: type[Protocol] = load(job.protocol.pickled)
-        tolerated = tolerated_failures(protocol, result.processes, result.memories).processes
+        tolerated = tolerated_failures(job.protocol.load(), result.processes, result.memories).processes
     return job.row(
         verdict,
         reason,

@@ -17,8 +17,11 @@ from rayrdma.version import VERSION
 from .grid import LIVE, Grid
 from .rows import INVALID, LOST, TIMEOUT, Point, Row
 from .table import Table, write_file
+from .used_files import Digests, have_changed
 
-RESULTS, OUTDATED, REPLAYS = "results.csv", "outdated.csv", "replays"
+RESULTS, OUTDATED, REPLAYS, FILES = "results.csv", "outdated.csv", "replays", "files.json"
+EDITED = "edited"
+"""Stands for the digest of a file that was edited while the sweep ran. No content has it."""
 DEFINING_SETTINGS = "engine", "crash", "schedule", "memories", "transport"
 """The settings that all rows of a folder share. The others are limits, which only decide whether a run gets to end."""
 
@@ -38,6 +41,8 @@ class SavedRows:
         self._table = Table(folder / RESULTS, Row)
         self.rows: dict[Point, Row] = {}
         found = self._table.load()
+        self._files = self._load_files()
+        self._edited = {protocol for protocol, files in self._files.items() if have_changed(files)}
         outdated = []
         for row in found:
             if self._is_measurement(row) and not self._is_current(row):
@@ -54,6 +59,30 @@ class SavedRows:
             )
         if len(self.rows) < len(found) or not found:
             self._table.replace(self.rows.values())
+        # Only now that their rows are gone may the old digests be forgotten.
+        if unused := self._files.keys() - {point.protocol for point in self.rows}:
+            self._save_files({protocol: files for protocol, files in self._files.items() if protocol not in unused})
+
+    def _load_files(self) -> dict[str, Digests]:
+        """Return the files that the points of each protocol have read. Sweeps up to 0.5.0 have recorded none."""
+        path = self._folder / FILES
+        try:
+            return msgspec.json.decode(path.read_bytes(), type=dict[str, Digests])
+        except FileNotFoundError:
+            return {}
+        except (OSError, msgspec.MsgspecError) as error:
+            raise UsageError(f"cannot read {path}; restore it, or choose another directory with --out") from error
+
+    def _save_files(self, files: dict[str, Digests]) -> None:
+        write_file(self._folder / FILES, msgspec.json.format(msgspec.json.encode(files, order="sorted")))
+        self._files = files
+
+    def add_files(self, protocol: str, files: Digests) -> None:
+        """Save the files that a point has read. Call this before `add`, so that no row lacks its files."""
+        known = self._files.get(protocol, {})
+        merged = {**known, **{path: new if known.get(path, new) == new else EDITED for path, new in files.items()}}
+        if merged != known:
+            self._save_files(self._files | {protocol: merged})
 
     def _is_measurement(self, row: Row) -> bool:
         """Return whether a row must never be lost. Raise UsageError if it is one of another sweep."""
@@ -74,7 +103,9 @@ class SavedRows:
         return "" if row.point in self._grid else str(row.point)
 
     def _is_current(self, row: Row) -> bool:
-        return not self._foreign_part(row) and row.digest == self._grid.job(row.point).digest
+        if self._foreign_part(row) or row.protocol in self._edited:
+            return False
+        return row.digest == self._grid.job(row.point).digest
 
     def _may_end_otherwise(self, row: Row) -> bool:
         settings = self._grid.settings
@@ -88,8 +119,9 @@ class SavedRows:
         kept = set(outdated.load())  # an earlier start may have been killed before it removed them from the results
         outdated.append(row for row in rows if row not in kept)
         names = list_briefly([*dict.fromkeys(row.protocol for row in rows)])
+        what = "a file" if self._edited.intersection(row.protocol for row in rows) else "the code or the graph file"
         warnings.warn(
-            f"the code or the graph file of {names} has changed, so {format_count(len(rows), 'point')} will run "
+            f"{what} of {names} has changed, so {format_count(len(rows), 'point')} will run "
             f"again; the old rows are in {outdated.path}",
             stacklevel=1,
         )

@@ -124,13 +124,13 @@ def test_an_edited_graph_file_runs_again(tmp_path):
     assert (result.runs, result.new_runs, len(pandas.read_csv(tmp_path / "outdated.csv"))) == (1, 1, 1)
 
 
-def test_a_process_that_has_loaded_a_file_refuses_to_ignore_its_edit(tmp_path, monkeypatch):
+def test_the_driver_of_live_points_refuses_to_ignore_the_edit_of_a_file_that_it_has_loaded(tmp_path, monkeypatch):
     monkeypatch.setattr("sys.path", sys.path[:])
     file = Path(shutil.copy(Path(__file__).with_name("protocols.py"), tmp_path / "edited_later.py"))
-    sweep(f"{file}:Plain")
+    sweep(f"{file}:Plain", engine="ray")
     file.write_text(file.read_text().replace("v0", "v1"))
     with pytest.raises(UsageError, match=r"edited_later\.py has changed since this process loaded it"):
-        sweep(f"{file}:Plain")
+        sweep(f"{file}:Plain", engine="ray")
 
 
 @pytest.mark.slow

@@ -2,6 +2,7 @@
 
 import csv
 import json
+import os
 import shlex
 from contextlib import nullcontext
 from pathlib import Path
@@ -10,6 +11,7 @@ from types import SimpleNamespace
 import msgspec
 import pandas
 import pytest
+from pandas._libs.parsers import STR_NA_VALUES
 
 import rayrdma
 from rayrdma import CrashSet, Experiment, RunConfig, ScalingConfig, Sweep, UsageError, make_topology
@@ -17,6 +19,7 @@ from rayrdma.cli import main
 from rayrdma.laboratory.results.result import Cause
 from rayrdma.laboratory.studies.sweep.measure import measure_live, result_row
 from rayrdma.laboratory.studies.sweep.saved import SavedRows
+from rayrdma.laboratory.studies.sweep.table import MISSING_VALUES
 from tests.laboratory.results.pages import Page
 from tests.laboratory.studies.sweep import protocols
 
@@ -150,6 +153,24 @@ def test_a_name_stays_text(tmp_path):
     assert row["protocol"] == f"'{protocols.Formula.name}"
     assert "&lt;b&gt;$_$&lt;/b&gt; 名" in Path(result.page).read_text()
     assert Sweep([protocols.Formula], processes=[2]).run(tmp_path).new_runs == 0
+
+
+def test_no_name_reads_as_a_missing_value(tmp_path):
+    assert {text for text in STR_NA_VALUES if text and not text.startswith("-")} <= MISSING_VALUES
+    sweep = Sweep([type("Absent", (protocols.Plain,), {"name": "NA"})], processes=[2])
+    assert [*read(sweep.run(tmp_path)).protocol] == ["'NA"]
+    assert sweep.run(tmp_path).new_runs == 0
+
+
+def kill_the_worker(job):
+    os._exit(3)
+
+
+def test_a_bound_that_fails_does_not_stop_the_sweep(tmp_path, monkeypatch):
+    monkeypatch.setattr("rayrdma.laboratory.studies.sweep.api.prove_bound", kill_the_worker)
+    with pytest.warns(UserWarning, match="the bound of ring with n = 5 is unknown.*exit code 3"):
+        (row,) = read(Sweep(["mm-paxos"], topologies=["ring"], processes=[5]).run(tmp_path)).itertuples()
+    assert (row.verdict, pandas.isna(row.tolerated)) == ("decided", True)
 
 
 @pytest.mark.parametrize(
