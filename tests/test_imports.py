@@ -34,6 +34,7 @@ LAYERS: tuple[tuple[str, ...], ...] = (
     *((f"actors/replicated/{package}",) for package in FRAMEWORK),
     ("testing", "integrations", "ui", "doctor"),
     # The whole laboratory lies above the framework.
+    ("laboratory/user_files",),
     ("laboratory/faults", "laboratory/log_harness", "laboratory/snapshot_folder", "laboratory/costs"),
     ("laboratory/checks", "laboratory/simulator/batch", "laboratory/mutants"),
     ("laboratory/inputs",),

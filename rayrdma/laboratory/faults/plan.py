@@ -137,10 +137,10 @@ class Byzantine:
 
     Args:
         process: the id of the Byzantine process.
-        behaviour: a `Behaviour` subclass, or the name of a built-in behaviour.
+        behaviour: a `Behaviour` subclass, the name of a built-in behaviour, or ``path/to/file.py:ClassName``.
 
     Raises:
-        UsageError: there is no built-in behaviour with that name, or the class is not a `Behaviour`.
+        UsageError: there is no such behaviour, or the class is not a `Behaviour`.
     """
 
     process: int
@@ -148,6 +148,8 @@ class Byzantine:
 
     def __post_init__(self) -> None:
         _refuse_text(self)
+        if isinstance(self.behaviour, str) and ":" in self.behaviour:  # another node may lack the file
+            object.__setattr__(self, "behaviour", self.does)
         if not issubclass(self.does, Behaviour):
             raise UsageError(f"{self.does.__qualname__} is not a behaviour; derive a class from rayrdma.Behaviour")
 
@@ -157,9 +159,9 @@ class Byzantine:
         if not isinstance(self.behaviour, str):
             return self.behaviour
         # Imported lazily, because the built-in behaviours import all protocols and most runs do not need them.
-        from .byzantine import find_behaviour
+        from .byzantine import resolve_behaviour
 
-        return find_behaviour(self.behaviour)
+        return resolve_behaviour(self.behaviour)
 
     def __str__(self) -> str:
         return f"p{self.process}:{self.does.name}"

@@ -6,32 +6,26 @@ A protocol reference may override class attributes: ``my.py:Quorums,f=2`` is ``Q
 from __future__ import annotations
 
 import copyreg
-import hashlib
-import importlib.util
 import inspect
-import os
-import sys
 from abc import ABCMeta
 from collections.abc import Iterable, Sequence
 from functools import cache
 from pathlib import Path
-from types import ModuleType
 from typing import cast
 
 import msgspec
 
 from rayrdma.laboratory.faults.behaviour import Behaviour
-from rayrdma.laboratory.faults.byzantine import BEHAVIOURS, find_behaviour
+from rayrdma.laboratory.faults.byzantine import BEHAVIOURS, resolve_behaviour
 from rayrdma.laboratory.faults.byzantine.earlier import EARLIER_BEHAVIOURS
 from rayrdma.laboratory.faults.plan import Byzantine
 from rayrdma.laboratory.log_harness.reconfiguration import MovingLog
 from rayrdma.laboratory.log_harness.replicated_log import ReplicatedLog
-from rayrdma.model.errors import ProtocolError, UsageError
+from rayrdma.laboratory.user_files import load_file
+from rayrdma.model.errors import UsageError
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Record
-from rayrdma.model.tasks import describe_protocol_error
 from rayrdma.protocols import NAMED, PROTOCOLS
-from rayrdma.text_files import check_utf8
 
 LOGS: dict[str, type[Protocol]] = {log.name: log for log in (ReplicatedLog, MovingLog)}
 """The built-in replicated logs (protocols that decide a sequence of slots), by name."""
@@ -55,11 +49,11 @@ def resolve(reference: str) -> type[Protocol]:
         if parameters:
             raise UsageError(f"{name} has no parameters; only a protocol in your own file can take parameters")
         return known[name]
-    found: object = _load(Path(path))
+    found: object = load_file(Path(path))
     for part in name.split("."):
         found = getattr(found, part, None)
     if found is None:
-        own = [name for name, value in vars(_load(Path(path))).items() if _is_protocol(value)]
+        own = [name for name, value in vars(load_file(Path(path))).items() if _is_protocol(value)]
         raise UsageError(f"there is no class {name!r} in {path}; its protocols are: {', '.join(own) or 'none'}")
     return _with_parameters(check_protocol(found), tuple(parameters))
 
@@ -102,26 +96,6 @@ def _is_parameter(name: str, value: object) -> bool:
     return type(value) in (bool, int, float, str) and not name.startswith("_") and name != "name"
 
 
-def resolve_behaviour(reference: str) -> type[Behaviour]:
-    """Return the Byzantine behaviour class that ``reference`` names.
-
-    Raises:
-        UsageError: no such behaviour exists, or the class is not a valid behaviour.
-        ProtocolError: importing the user's file raised an exception.
-    """
-    path, colon, name = reference.rpartition(":")
-    if not colon:
-        return find_behaviour(reference)
-    found = getattr(_load(Path(path)), name, None)
-    if not isinstance(found, type) or not issubclass(found, Behaviour) or inspect.isabstract(found):
-        raise UsageError(
-            f"{name!r} in {path} is not a behaviour; subclass rayrdma.Behaviour and define 'async def run'"
-        )
-    if not isinstance(getattr(found, "name", None), str):
-        raise UsageError(f"{name} needs a name for its results; add a class attribute: name = 'my-attack'")
-    return found
-
-
 def parse_byzantine(text: str) -> list[Byzantine]:
     """Parse the value of ``--byzantine``, such as ``p2:equivocate,p0:file.py:MyAttack``, into faults.
 
@@ -152,12 +126,6 @@ def reference_to(named: type[Protocol] | type[Behaviour]) -> str:
     except (TypeError, OSError):  # the class has no source file, as when it was defined in a REPL
         file = named.__module__
     return f"{file}:{named.__qualname__}"
-
-
-def is_loaded_by_reference(named: type[Protocol] | type[Behaviour]) -> bool:
-    """Return whether a class comes from a file that a reference has named, and not from an import or a script."""
-    file = getattr(sys.modules.get(named.__module__), "__file__", None)
-    return file is not None and named.__module__ == _module_name(Path(file)) and "<locals>" not in named.__qualname__
 
 
 def check_protocol(protocol: object) -> type[Protocol]:
@@ -193,54 +161,6 @@ def check_protocol(protocol: object) -> type[Protocol]:
 
 def _are_checks(checks: object) -> bool:
     return isinstance(checks, list | tuple) and all(callable(each) and hasattr(each, "__name__") for each in checks)
-
-
-def _load(path: Path) -> ModuleType:
-    """Import a Python file as a module. The file is executed only once; later calls return the same module."""
-    path = path.resolve()
-    check_utf8(str(path), "the path")  # the path is written to results and replay files, so it must be valid UTF-8
-    name = _module_name(path)
-    if name in sys.modules:
-        return sys.modules[name]
-    if not path.is_file():
-        raise UsageError(f"there is no file {path}; check the path in the reference")
-    spec = importlib.util.spec_from_file_location(name, path)
-    if spec is None or spec.loader is None:
-        raise UsageError(f"{path} is not a Python file; name a protocol as path/to/file.py:ClassName")
-    try:
-        importlib.util.decode_source(path.read_bytes())
-    except OSError as error:
-        raise UsageError(f"cannot read {path}: {error.strerror}") from error
-    except (SyntaxError, UnicodeDecodeError) as error:  # SyntaxError: the encoding declaration is missing or invalid
-        raise UsageError(f"{path} is not valid UTF-8 and declares no other valid encoding: {error}") from error
-    if str(path.parent) not in sys.path:
-        sys.path.append(str(path.parent))  # let the file import modules from its own directory
-    # Neighbouring modules may import this file by its plain name. Share one module, or each class would exist twice.
-    imported = sys.modules.get(path.stem)
-    if getattr(imported, "__file__", None) == str(path):
-        return sys.modules.setdefault(name, sys.modules[path.stem])
-    names = {name} if imported is not None or _find_module_file(path.stem) != path else {name, path.stem}
-    module = importlib.util.module_from_spec(spec)
-    # Register the module before executing it, because its classes resolve their annotations through sys.modules.
-    sys.modules.update(dict.fromkeys(names, module))
-    try:
-        spec.loader.exec_module(module)
-    except (Exception, SystemExit) as error:
-        for name in names:
-            del sys.modules[name]
-        raise ProtocolError(f"{path} cannot be loaded: {describe_protocol_error(error)}") from error
-    return module
-
-
-def _module_name(path: Path) -> str:
-    # Hash the path, so that the module name is stable for this file and cannot collide with another module.
-    return f"{path.stem}_{hashlib.sha256(os.fsencode(path)).hexdigest()[:8]}"
-
-
-def _find_module_file(name: str) -> Path | None:
-    """Return the file that ``import name`` would load, or None if there is none."""
-    found = importlib.util.find_spec(name) if name.isidentifier() else None
-    return Path(found.origin) if found is not None and found.origin is not None else None
 
 
 def _is_protocol(value: object) -> bool:

@@ -20,8 +20,10 @@ from weakref import WeakSet
 from rayrdma.actors.laboratory import by_value
 from rayrdma.clusters.isolation import WorkerCrashed, call_isolated
 from rayrdma.laboratory.faults.behaviour import Behaviour
-from rayrdma.laboratory.inputs.reference import is_loaded_by_reference, reference_to, resolve, resolve_behaviour
+from rayrdma.laboratory.faults.byzantine import resolve_behaviour
+from rayrdma.laboratory.inputs.reference import reference_to, resolve
 from rayrdma.laboratory.simulator.determinism import TraceLines, check_deterministic, check_hash_independent
+from rayrdma.laboratory.user_files import is_loaded_by_reference
 from rayrdma.model.errors import RayrdmaError, UsageError
 from rayrdma.model.protocol import Protocol
 

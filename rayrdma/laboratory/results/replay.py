@@ -9,8 +9,9 @@ from typing import Any
 
 import msgspec
 
+from rayrdma.laboratory.faults.byzantine import resolve_behaviour
 from rayrdma.laboratory.faults.plan import Byzantine, ClockSkew, Crash, Fault, LostCompletion, Partition, Pause, Restart
-from rayrdma.laboratory.inputs.reference import LOGS, reference_to, resolve, resolve_behaviour
+from rayrdma.laboratory.inputs.reference import LOGS, reference_to, resolve
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.laboratory.simulator.engine import Choices
 from rayrdma.model.errors import ProtocolError, RayrdmaError, UsageError

@@ -22,7 +22,6 @@ from rayrdma import (
 from rayrdma.events import Delivered, Noted, Sent, TookEffect
 from rayrdma.laboratory.checks.model import MODEL, delays
 from rayrdma.laboratory.checks.registry import name_of
-from rayrdma.laboratory.inputs.reference import resolve_behaviour
 
 PROBLEMS = Path(__file__).parents[3] / "examples/problems"
 
@@ -211,7 +210,7 @@ class Case:
 
 
 def cases():
-    two_faced = Byzantine(0, resolve_behaviour(f"{PROBLEMS}/broadcast.py:TwoFaced"))
+    two_faced = Byzantine(0, f"{PROBLEMS}/broadcast.py:TwoFaced")
     return [
         Case(SpinLock, "done"),
         Case(SpinLock, "done", (Byzantine(3, Scribbler), Pause(1, 0, 0.05))),

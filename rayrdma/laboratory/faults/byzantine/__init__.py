@@ -1,8 +1,12 @@
-"""The built-in Byzantine behaviours, and their lookup by name."""
+"""The built-in Byzantine behaviours, and the lookup of a behaviour by its name or its file."""
 
 from __future__ import annotations
 
+import inspect
+from pathlib import Path
+
 from rayrdma.laboratory.faults.behaviour import Behaviour
+from rayrdma.laboratory.user_files import load_file
 from rayrdma.model.errors import UsageError
 from rayrdma.model.protocol import Protocol
 from rayrdma.protocols import PROTOCOLS
@@ -70,6 +74,26 @@ def find_behaviour(name: str) -> type[Behaviour]:
     if name not in BEHAVIOURS:
         raise UsageError(f"there is no behaviour {name!r}; choose one of {', '.join(BEHAVIOURS)}")
     return BEHAVIOURS[name]
+
+
+def resolve_behaviour(reference: str) -> type[Behaviour]:
+    """Return the Byzantine behaviour class that ``reference`` names.
+
+    Raises:
+        UsageError: no such behaviour exists, or the class is not a valid behaviour.
+        ProtocolError: importing the user's file raised an exception.
+    """
+    path, colon, name = reference.rpartition(":")
+    if not colon:
+        return find_behaviour(reference)
+    found = getattr(load_file(Path(path)), name, None)
+    if not isinstance(found, type) or not issubclass(found, Behaviour) or inspect.isabstract(found):
+        raise UsageError(
+            f"{name!r} in {path} is not a behaviour; subclass rayrdma.Behaviour and define 'async def run'"
+        )
+    if not isinstance(getattr(found, "name", None), str):
+        raise UsageError(f"{name} needs a name for its results; add a class attribute: name = 'my-attack'")
+    return found
 
 
 def attacked_protocol_names(behaviour: type[Behaviour]) -> list[str]:

@@ -12,12 +12,11 @@ from collections.abc import Container, Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from rayrdma.laboratory.faults.behaviour import Behaviour
-from rayrdma.laboratory.faults.byzantine import attacks_on
+from rayrdma.laboratory.faults.byzantine import attacks_on, resolve_behaviour
 from rayrdma.laboratory.faults.byzantine.generic import Equivocate, Garbage, GrabPermissions, SelectiveSilence, Silent
 from rayrdma.laboratory.faults.byzantine.twins import Twins
 from rayrdma.laboratory.faults.plan import After, Byzantine, ClockSkew, Crash, Fault, LostCompletion, Pause, Restart
 from rayrdma.laboratory.faults.tolerance import has_graph_tolerance, tolerance_on
-from rayrdma.laboratory.inputs.reference import resolve_behaviour
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.laboratory.log_harness.replicated_log import ReplicatedLog
 from rayrdma.laboratory.simulator.schedule import Adversary, Jitter, OmegaOutput, Schedule, Storm

@@ -18,9 +18,9 @@ from msgspec.structs import replace
 from rayrdma.clusters.capacity import processors
 from rayrdma.laboratory.checks.goals import demanded_goals, goals_of
 from rayrdma.laboratory.faults.behaviour import Behaviour
-from rayrdma.laboratory.faults.byzantine import check_behaviour_fits
+from rayrdma.laboratory.faults.byzantine import check_behaviour_fits, resolve_behaviour
 from rayrdma.laboratory.faults.plan import Byzantine
-from rayrdma.laboratory.inputs.reference import check_protocol, reference_to, resolve, resolve_behaviour
+from rayrdma.laboratory.inputs.reference import check_protocol, reference_to, resolve
 from rayrdma.laboratory.inputs.scenario import ENGINES, check_choice
 from rayrdma.laboratory.results.finding import record_finding
 from rayrdma.laboratory.results.repetition import check_repeatable
