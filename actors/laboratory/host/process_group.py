@@ -185,7 +185,7 @@ class ProcessGroup:
             fan.start(instance)
         protocol = self._scenario.protocol
         if self._wiring.is_traced:
-            self._recorder = Recorder(protocol, self._regions, self._wiring.trace_limit)
+            self._recorder = Recorder(protocol, self._wiring.trace_limit)
         router = Router(self._ids[0], self._host_of, protocol, self._channel, self._network, self._agenda)
         alive = [id for id in self._ids if id not in self._faults.crashed]
         self._refused_before = {id: self.connections.refused(id) for id in alive}
