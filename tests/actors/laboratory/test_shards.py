@@ -96,7 +96,8 @@ def test_the_command_says_that_too_many_were_lost(private: tuple[str, Path], tmp
     output, errors = run.communicate()
     assert (run.returncode, errors) == (2, "")
     result = json.loads(output)
-    assert (result["verdict"], result["reason"]) == ("blocked", "represented 1000 of 2000, needs > 1000")
+    assert result["verdict"] == "unknown"
+    assert result["reason"] == "1000 processes were lost with their shards; represented 1000 of 2000, needs > 1000"
     assert (result["survivors"], result["represented"], result["lost"]) == (1000, 1000, 1000)
     assert [(machine["processes"], machine["lost"]) for machine in result["machines"]] == [(2000, 1000)]
     wait_until_gone(lambda: processes(mark))

@@ -112,13 +112,14 @@ def run_scale(config: ScaleConfig, progress: Progress = lambda stage: None) -> S
         run = run_rounds(shards, config.max_rounds, progress)
         seconds = time.perf_counter() - began
     left, taken = shards.population, run.taken
-    verdict, reason = judge(run, config, len(left.senders))
+    lost = topology.n - int(left.memory_available.sum())
+    verdict, reason = judge(run, config, len(left.senders), lost)
     machines = node_summaries(shards)
     result = ScaleResult(
         **describe(topology, crashed_by, config.seed, folder),
         survivors=len(left.senders),
         represented=left.represented(),
-        lost=topology.n - int(left.memory_available.sum()),
+        lost=lost,
         crash=config.crash,
         coin=config.coin,
         arrival=config.arrival,
@@ -167,13 +168,15 @@ def node_summaries(shards: Shards) -> list[Machine]:
     return machines
 
 
-def judge(run: BatchRun, config: ScaleConfig, survivors: int) -> tuple[str, str]:
-    """Return the verdict of a run and a one-line reason."""
+def judge(run: BatchRun, config: ScaleConfig, survivors: int, lost: int) -> tuple[str, str]:
+    """Return the verdict of a run and a one-line reason. ``lost`` counts the processes of shards that have died."""
     n = config.topology.n
     if run.violation is not None:
         return VIOLATED, f"round {run.rounds}: {run.violation}"
     if run.blocked:
-        return BLOCKED, f"represented {run.represented} of {n}, needs > {n // 2}"
+        lack = f"represented {run.represented} of {n}, needs > {n // 2}"
+        # An accident says nothing about the protocol.
+        return (UNKNOWN, f"{lost} processes were lost with their shards; {lack}") if lost else (BLOCKED, lack)
     if run.value is not None:
         return DECIDED, f"{survivors} of {n} processes decided {run.value}"
     reason = f"no process decided in {run.rounds} rounds"

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import re
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 
 from rayrdma.clusters import capacity
+from rayrdma.laboratory.simulator.batch.shard import Setting
 from tests.cli.command import Command
 from tests.cli.conftest import rayrdma
+from tests.laboratory.studies.scale.batch import Listening
 
 __all__ = ["rayrdma"]
 
@@ -87,3 +90,14 @@ def test_what_does_not_fit_into_memory_is_refused_with_the_estimate(
         r"a run of 300 processes, 300 of them alive, would take about 15.* KiB, but only 97.7 KiB are free\n",
         finished.said(),
     )
+
+
+def test_a_run_that_lacks_a_quorum_after_the_loss_of_a_shard_has_no_verdict(
+    rayrdma: Command, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def losing(config, population):
+        return nullcontext(Listening({0: 0}, Setting(config.seed, config.coin, config.arrival), population, 2))
+
+    monkeypatch.setattr("rayrdma.laboratory.studies.scale.run._shards", losing)
+    finished = rayrdma("scale", "--topology", "ring", "--processes", 20, "--json")
+    assert (finished.code, finished.json["verdict"], finished.json["lost"]) == (2, "unknown", 10)
