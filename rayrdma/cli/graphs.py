@@ -9,7 +9,7 @@ from typing import Annotated, Any
 
 import typer
 
-from rayrdma.cli.output import print_command_result, progress_reporter, warn_unused, warnings_as_lines
+from rayrdma.cli.output import print_command_result, progress_reporter, warn, warn_unused, warnings_as_lines
 from rayrdma.clusters.capacity import format_byte_count
 from rayrdma.clusters.nic import NicCache
 from rayrdma.clusters.tolerance import analyse
@@ -103,7 +103,14 @@ def scale(
     from rayrdma.laboratory.studies.scale.run import ScaleConfig, run_scale
 
     check_choice("protocol", protocol, (HybridBenOr.name, MMPaxos.name))
-    warn_unused(engine, {"--address": address})
+    if protocol == MMPaxos.name:
+        chosen = {"--coin": coin != ScaleConfig.coin, "--arrival": arrival != ScaleConfig.arrival}
+        chosen |= {"--inputs": inputs != ScaleConfig.inputs, "--max-rounds": max_rounds != ScaleConfig.max_rounds}
+        chosen |= {"--shards": shards is not None, "--address": address is not None}
+        if ignored := [option for option, is_given in chosen.items() if is_given]:
+            warn(f"mm-paxos ignores {' and '.join(ignored)}; did you mean --protocol {HybridBenOr.name}?")
+    else:
+        warn_unused(engine, {"--address": address})
     # Only the result may need it, but a missing extra must not waste a long run.
     importlib.import_module("scipy")
 

@@ -101,3 +101,12 @@ def test_a_run_that_lacks_a_quorum_after_the_loss_of_a_shard_has_no_verdict(
     monkeypatch.setattr("rayrdma.laboratory.studies.scale.run._shards", losing)
     finished = rayrdma("scale", "--topology", "ring", "--processes", 20, "--json")
     assert (finished.code, finished.json["verdict"], finished.json["lost"]) == (2, "unknown", 10)
+
+
+def test_an_option_that_mm_paxos_ignores_is_named(rayrdma: Command) -> None:
+    options = "--protocol", "mm-paxos", "--topology", "ring", "--processes", 20, "--json"
+    assert rayrdma("scale", *options).errors == ""
+    assert (
+        "mm-paxos ignores --arrival and --shards"
+        in rayrdma("scale", *options, "--arrival", "synchronous", "--shards", 2).errors
+    )
