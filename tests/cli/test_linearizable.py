@@ -118,3 +118,14 @@ def test_wrong_usage_is_one_line_and_64(rayrdma: Command, content: bytes, names:
 def test_no_file(rayrdma: Command) -> None:
     assert "rayrdma linearizable --help" in rayrdma("linearizable").said()
     rayrdma.fails(64, ["cannot read none.jsonl: No such file or directory"], "linearizable", "none.jsonl")
+
+
+@pytest.mark.parametrize("outcomes", [(), (History.fail, History.unknown)], ids=["empty", "no response"])
+def test_a_history_without_a_response_is_no_success(rayrdma: Command, outcomes) -> None:
+    vacuous = History(Register())
+    for outcome in outcomes:
+        vacuous.invoke("writer", "x", WRITE, 1)
+        outcome(vacuous, "writer")
+    write_history(Path("vacuous.jsonl"), vacuous)
+    finished = rayrdma("linearizable", "vacuous.jsonl")
+    assert (finished.code, "nothing was checked" in finished.output) == (2, True)

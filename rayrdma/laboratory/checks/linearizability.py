@@ -79,13 +79,19 @@ class HistoryVerdict(msgspec.Struct, frozen=True):
 
     @property
     def exit_code(self) -> int:
-        """The process exit code: 0 if linearizable, 1 if not, 2 if unknown."""
-        return {True: 0, False: 1, None: 2}[self.linearizable]
+        """The process exit code: 0 if linearizable, 1 if not, 2 if unknown or if there was no response to check."""
+        return 2 if self._is_vacuous else {True: 0, False: 1, None: 2}[self.linearizable]
+
+    @property
+    def _is_vacuous(self) -> bool:
+        return self.operations == self.unknown + self.failed
 
     def __str__(self) -> str:
         counts = f"{self.operations:,} operations, {self.unknown:,} unknown and {self.failed:,} failed"
         verdict = {True: "linearizable", False: "not linearizable", None: "unknown"}[self.linearizable]
         lines = [f"{verdict}: {counts}, clients {self.clients:,}, keys {self.keys:,}"]
+        if self._is_vacuous:
+            lines.append("no operation has succeeded, so nothing was checked; record the responses as ok events")
         if self.counterexamples:
             lines.append(str(self.counterexamples[0]))
         if len(self.counterexamples) > 1:
