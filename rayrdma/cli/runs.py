@@ -33,7 +33,6 @@ from rayrdma.model.errors import ProtocolError, UsageError
 from rayrdma.terminal import console
 from rayrdma.text_files import read_text
 
-from .codes import VIOLATED
 from .options import (
     Address,
     AsJson,
@@ -222,7 +221,7 @@ def table(
 
         measured = measure_table(engine, out, report, so_far.append, thorough=thorough)
     print_command_result(measured, as_json, show_table)
-    return 0 if measured.holds else VIOLATED
+    return measured.exit_code
 
 
 def _print_result(result: Result, as_json: bool) -> None:

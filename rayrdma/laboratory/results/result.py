@@ -192,9 +192,9 @@ class Result(msgspec.Struct, frozen=True):
         return msgspec.json.encode(with_json_decisions(self))
 
 
-def exit_code_of(verdict: str, never_struck: Sequence[str]) -> int:
-    """Return the exit code of a run. One that lacked a requested fault has not tested what was asked."""
-    return EXIT_CODES[verdict] or (EXIT_CODES[UNKNOWN] if never_struck else 0)
+def exit_code_of(verdict: str, untested: Sequence[str]) -> int:
+    """Return the exit code of a verdict. It is never 0 if anything requested, such as a fault, is untested."""
+    return EXIT_CODES[verdict] or (EXIT_CODES[UNKNOWN] if untested else 0)
 
 
 def with_json_decisions(result: Result) -> Result:

@@ -16,7 +16,7 @@ from rayrdma.laboratory.experiment import Experiment, RunConfig, ScalingConfig
 from rayrdma.laboratory.faults.plan import After, Crash, CrashSet
 from rayrdma.laboratory.results.quantities import percentile
 from rayrdma.laboratory.results.recording import Recording
-from rayrdma.laboratory.results.result import DECIDED, Result
+from rayrdma.laboratory.results.result import DECIDED, UNKNOWN, Result
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Value
@@ -84,7 +84,7 @@ class LargeRun(msgspec.Struct, frozen=True):
     Attributes:
         reason: the explanation of the verdict, or what this host lacks for the run.
         seconds: the time of the whole run, with its set-up.
-        holds: whether the survivors decided; None if the host could not run the round.
+        holds: whether the survivors decided; None if the host could not run the round to its end.
     """
 
     processes: int
@@ -107,7 +107,8 @@ def measure_large_run() -> LargeRun:
         result = planned.run()
     except EnvironmentProblem as error:  # a small /dev/shm or few files suffice for the rest of the table
         return LargeRun(LARGE_PROCESSES, str(error), time.monotonic() - began, None)
-    return LargeRun(LARGE_PROCESSES, result.reason, time.monotonic() - began, result.verdict == DECIDED)
+    holds = None if result.verdict == UNKNOWN else result.verdict == DECIDED
+    return LargeRun(LARGE_PROCESSES, result.reason, time.monotonic() - began, holds)
 
 
 def measure_live(protocol: str, rounds: int = ROUNDS, kill: bool = True) -> tuple[Latency, Kill | None]:
@@ -115,6 +116,9 @@ def measure_live(protocol: str, rounds: int = ROUNDS, kill: bool = True) -> tupl
 
     All rounds use the same actors. The second result is None if ``kill`` is False or a failure-free round did not
     decide.
+
+    Raises:
+        EnvironmentProblem: a round has no verdict, so it neither confirms nor refutes the claim.
     """
     from rayrdma.actors.laboratory.coordinator import Coordinator  # import Ray only when it is needed
 
@@ -127,7 +131,7 @@ def measure_live(protocol: str, rounds: int = ROUNDS, kill: bool = True) -> tupl
         for observation in coordinator.rounds():
             if not common_case.add(observation):
                 break
-        latency = _latency(protocol, common_case.result())
+        latency = _latency(protocol, _result_with_verdict(common_case))
         if not kill or latency.verdict != DECIDED:
             return latency, None
         operation = "swap" if protocol_class.needs_graph else "write" if protocol_class.needs_memories else "send"
@@ -135,7 +139,16 @@ def measure_live(protocol: str, rounds: int = ROUNDS, kill: bool = True) -> tupl
         coordinator.crash_after(0, after)
         killed = Recording(scenario, "ray", None)
         killed.add(coordinator.run_round(rounds + 1))
-    return latency, _kill(protocol, str(Crash(process=0, at=after)), killed.result())
+    return latency, _kill(protocol, str(Crash(process=0, at=after)), _result_with_verdict(killed))
+
+
+def _result_with_verdict(recording: Recording) -> Result:
+    result = recording.result()
+    if result.verdict == UNKNOWN:
+        raise EnvironmentProblem(
+            f"{result.protocol} could not be measured on Ray; try again on an idle host: {result.reason}"
+        )
+    return result
 
 
 def _latency(protocol: str, result: Result) -> Latency:

@@ -12,6 +12,7 @@ import msgspec
 from rayrdma.clusters.capacity import processors
 from rayrdma.installed import versions
 from rayrdma.laboratory.results.folder import RunFolder
+from rayrdma.laboratory.results.result import DONE, VIOLATED, exit_code_of
 from rayrdma.laboratory.studies.tradeoff.points import Point
 from rayrdma.protocols.aligned_paxos import AlignedPaxos
 from rayrdma.protocols.disk_paxos import DiskPaxos
@@ -73,6 +74,7 @@ class Table(msgspec.Struct, frozen=True):
         elapsed: the total time, in seconds.
         unfinished: the reason why some measurements are missing, or None if all are complete.
         holds: True if every measurement matches its claim.
+        untested: one line for each measurement that this host could not make.
     """
 
     engine: str
@@ -92,6 +94,12 @@ class Table(msgspec.Struct, frozen=True):
     unfinished: str | None
     holds: bool
     folder: str | None = None
+    untested: list[str] = []
+
+    @property
+    def exit_code(self) -> int:
+        """The command's exit code: 1 if a claim is refuted, 2 if a measurement is missing, and otherwise 0."""
+        return exit_code_of(DONE if self.holds else VIOLATED, self.untested)
 
 
 def assemble(
@@ -104,6 +112,7 @@ def assemble(
     folder: RunFolder | None = None,
 ) -> Table:
     """Build the table from the measurements in ``found``."""
+    large = found.large_run
     return Table(
         engine=engine,
         seed=seed,
@@ -121,6 +130,7 @@ def assemble(
         elapsed=round(elapsed, 1),
         unfinished=unfinished,
         holds=found.hold,
+        untested=[f"{large.processes:,} live processes: {large.reason}"] if large and large.holds is None else [],
         folder=str(folder.path) if folder is not None else None,
     )
 

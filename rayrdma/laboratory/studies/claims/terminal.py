@@ -29,6 +29,8 @@ def show_table(console: Console, table: Table) -> None:
                 if finding.holds is False:
                     what = f"{system.name}, {row.name.lower()}, {finding.what}: {finding.found}"
                     print_indented(console, Text("✗ ", "red"), what)
+    for missing in table.untested:
+        print_indented(console, Text("not measured: ", "yellow"), missing)
     if table.holds:
         console.print(Text(f"all measurements match the claims: {format_run_counts(table)}", "bold green"))
     else:

@@ -16,7 +16,7 @@ from rayrdma.laboratory.studies.claims.bounds import BOUNDS, BoundMeasured
 from rayrdma.laboratory.studies.claims.cells import NOT_CLAIMED, Cell, Measurements
 from rayrdma.laboratory.studies.claims.delays import CLAIMED_DELAYS
 from rayrdma.laboratory.studies.claims.graph_bounds import byzantine_graph_bounds, graph_bounds
-from rayrdma.laboratory.studies.claims.live import Kill, Latency
+from rayrdma.laboratory.studies.claims.live import Kill, LargeRun, Latency
 from rayrdma.laboratory.studies.claims.measure import measure_table
 from rayrdma.laboratory.studies.claims.page import render
 from rayrdma.laboratory.studies.claims.table import Table, assemble
@@ -191,6 +191,13 @@ def test_a_cell_that_is_not_as_claimed_says_so(simulated: Table) -> None:
     assert "<details open>" in page
     assert "do not match the claims" in page
     assert cells(table, "Crash tolerance")["RDMA Full"].findings[0].holds
+
+
+@pytest.mark.parametrize(("holds", "code"), [(True, 0), (False, 1), (None, 2)])
+def test_a_large_run_that_the_host_cannot_make_is_no_success(simulated: Table, holds: bool | None, code: int) -> None:
+    found = Measurements(simulated.bounds, large_run=LargeRun(1000, "too few files", 1.0, holds))
+    table = assemble(found, "both", 0, SCHEDULES, 1.0)
+    assert (table.exit_code, table.untested) == (code, ["1,000 live processes: too few files"] * (holds is None))
 
 
 def test_without_the_simulator_its_cells_are_not_measured() -> None:
