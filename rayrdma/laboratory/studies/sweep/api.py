@@ -21,6 +21,7 @@ from rayrdma.laboratory.results.result import DONE, UNKNOWN, VIOLATED, exit_code
 from rayrdma.model.errors import EnvironmentProblem, ProtocolError, UsageError, require_integer
 from rayrdma.model.protocol import Protocol
 
+from .curves import group, series_of
 from .grid import (
     DEFAULT_TIMEOUTS_S,
     ENGINES,
@@ -35,7 +36,7 @@ from .grid import (
 )
 from .measure import Measured, check_live, failure_row, find_used_files, measure, measure_live, prove_bound
 from .pools import CallersThread, Countdown, Pool, Progress, local_pool, run_all, widest_pool
-from .rows import ERROR, INVALID, LOST, NO_GRAPH, PROBLEMS, TIMEOUT, Point
+from .rows import ERROR, INVALID, LOST, NO_GRAPH, PROBLEMS, TIMEOUT, Point, Row, describe_series
 from .saved import RESULTS, SavedRows
 from .table import locked_folder
 from .topologies import list_families
@@ -57,7 +58,7 @@ class SweepResult(msgspec.Struct, frozen=True):
         verdicts: the number of rows with each verdict.
         problems: for each verdict other than ``decided``, ``done`` and ``blocked``, a description of its first row.
         replay: the replay file of the first simulated violation, or None.
-        never_struck: the fractions that crash nobody, each with its number of processes.
+        untested: one line for each fraction that crashes nobody, and for each series that has only invalid points.
     """
 
     table: str
@@ -68,17 +69,17 @@ class SweepResult(msgspec.Struct, frozen=True):
     verdicts: dict[str, int]
     problems: dict[str, str]
     replay: str | None = None
-    never_struck: list[str] = []
+    untested: list[str] = []
 
     @property
     def exit_code(self) -> int:
         """The command's exit code: 1 for a violation, else 69 for a lost run, 65 for an error, 2 for a run cut short.
 
-        It is also 2 if a fraction crashes nobody, 64 if no point could exist, and otherwise 0, even if runs blocked.
+        It is also 2 if anything is ``untested``, 64 if no point could exist, and otherwise 0, even if runs blocked.
         """
         if self.verdicts.keys() == {INVALID}:
             return UsageError.exit_code
-        otherwise = exit_code_of(DONE, self.never_struck)
+        otherwise = exit_code_of(DONE, self.untested)
         return next((code for verdict, code in _EXIT_CODES.items() if verdict in self.verdicts), otherwise)
 
 
@@ -251,11 +252,19 @@ class Sweep:
         }
         replay = next((str(folder / row.replay) for row in rows if row.replay), None)
         paths = [*map(str, figures)]
-        empty = sorted({(row.processes, row.fraction) for row in rows if row.lacks_its_crashes})
-        never_struck = [f"{fraction:g} of {format_count(n, 'process', 'processes')}" for n, fraction in empty]
+        untested = [*_untested(rows)]
         return SweepResult(
-            str(folder / RESULTS), str(page), paths, len(rows), new_runs, dict(verdicts), problems, replay, never_struck
+            str(folder / RESULTS), str(page), paths, len(rows), new_runs, dict(verdicts), problems, replay, untested
         )
+
+
+def _untested(rows: Sequence[Row]) -> Iterator[str]:
+    """Yield what a sweep was asked to measure and has not. A single size that cannot exist is no such thing."""
+    for n, fraction in sorted({(row.processes, row.fraction) for row in rows if row.lacks_its_crashes}):
+        yield f"a fraction of {fraction:g} crashes none of {format_count(n, 'process', 'processes')}"
+    for series, own in group(rows, series_of).items():
+        if all(row.verdict == INVALID for row in own):
+            yield f"{describe_series(*series)} has no valid point"
 
 
 def _measure_live(job: Job) -> Measured:

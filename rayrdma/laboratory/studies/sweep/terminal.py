@@ -31,8 +31,8 @@ def _facts(result: SweepResult) -> Iterator[tuple[str, str]]:
         example = "for example, " if result.verdicts[verdict] > 1 else ""
         remedy = "; the same command runs the lost points again" if verdict == LOST else ""
         yield verdict, f"{example}{reason}{remedy}"
-    if result.never_struck:
-        yield "no crash", f"{list_briefly(result.never_struck)} is nobody; use a larger fraction or size"
+    if result.untested:
+        yield "untested", f"{list_briefly(result.untested, '; ')}; choose other sizes or fractions"
     yield "table", shlex.quote(result.table)
     yield "page", shlex.quote(result.page)
     if names := dict.fromkeys(Path(figure).stem for figure in result.figures):

@@ -121,8 +121,25 @@ def test_the_verdict_of_a_live_row_follows_from_the_cause_and_the_losses(cause, 
 def test_a_fraction_that_crashes_nobody_is_no_success(tmp_path):
     sweep = Sweep(["paxos"], processes=[3, 10], fractions=[0, 0.1])
     for result in sweep.run(tmp_path), sweep.run(tmp_path):
-        assert (result.verdicts, result.never_struck, result.exit_code) == ({"decided": 4}, ["0.1 of 3 processes"], 2)
+        assert (result.verdicts, result.exit_code) == ({"decided": 4}, 2)
+        assert result.untested == ["a fraction of 0.1 crashes none of 3 processes"]
     assert [*read(result).crashed] == [0, 0, 0, 1]
+
+
+def test_a_protocol_without_a_valid_point_is_no_success(tmp_path):
+    result = Sweep([protocols.Refuses, "paxos"], processes=[2]).run(tmp_path)
+    assert (result.untested, result.exit_code) == (["refuses has no valid point"], 2)
+    assert Sweep([protocols.Refuses, "paxos"], processes=[1, 2]).run(tmp_path).exit_code == 0
+
+
+@pytest.mark.parametrize("verdict", ["invalid", "blocked"])
+def test_a_row_that_an_earlier_version_may_have_misjudged_runs_again(verdict, tmp_path):
+    grid = Sweep(["paxos"], processes=[3], engine="ray")._grid
+    row = grid.job(*grid.points()).row(verdict, "")
+    SavedRows(tmp_path, grid).add(msgspec.structs.replace(row, version="0.4.9"), None)
+    assert not (saved := SavedRows(tmp_path, grid)).rows
+    saved.add(row, None)
+    assert SavedRows(tmp_path, grid).rows
 
 
 def test_a_failure_after_the_start_is_never_invalid(tmp_path):
