@@ -192,8 +192,9 @@ class Recording:
         if len(self.machines) == 1 or self.scenario.graph is not None:
             return False
         tolerated = self.scenario.protocol.tolerates(self.scenario.n, self.scenario.memories)
-        processes = sum(party[0] == "p" for party in parties)
-        return processes > tolerated.processes or len(parties) - processes > tolerated.memories
+        servers = self.scenario.n - self.scenario.protocol.clients  # the tolerance does not count the clients
+        processes = sum(party[0] == "p" and int(party[1:]) < servers for party in parties)
+        return processes > tolerated.processes or sum(party[0] == "m" for party in parties) > tolerated.memories
 
     def __enter__(self) -> Recording:
         return self
@@ -201,7 +202,8 @@ class Recording:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if error is not None and self.rounds:
+        # A violation has been seen, whatever fails afterwards.
+        if error is not None and self.rounds and self.judgement.cause is not Cause.VIOLATION:
             how = "interrupted" if isinstance(error, KeyboardInterrupt) else f"stopped by {type(error).__name__}"
             self.judgement = Judgement(Cause.STOPPED, f"{how} after {self.rounds} of {self.scenario.rounds} rounds")
         with self._deferring_write_errors():

@@ -6,7 +6,18 @@ from dataclasses import replace
 import pytest
 from rich.console import Console
 
-from rayrdma import After, ClockSkew, Crash, Experiment, LostCompletion, Protocol, Record, Restart, RunConfig
+from rayrdma import (
+    After,
+    ClockSkew,
+    Crash,
+    Experiment,
+    LostCompletion,
+    Protocol,
+    Record,
+    Restart,
+    RunConfig,
+    ScalingConfig,
+)
 from rayrdma.laboratory.checks.observation import Holdup
 from rayrdma.laboratory.results.recording import Recording
 from rayrdma.laboratory.results.result import Cause, Result
@@ -118,6 +129,21 @@ def test_those_that_settled_beside_a_decision_are_named_unless_they_are_clients(
 def test_the_summary_names_the_absent_processes_whatever_their_reasons_say():
     result = judged(acting("decide", "wait"), undecided={}, absent={1: "was cut off", 2: "is on the 'far' node"})
     assert "undecided p1 was cut off; p2 is on the 'far' node" in summary(result)
+
+
+def test_clients_do_not_make_a_node_indispensable():
+    service = acting("settle", clients=6, decides=False, problem=())
+    assert Experiment(service, scaling=ScalingConfig(3, machines=3)).run().needed == []
+    assert Experiment(service, scaling=ScalingConfig(3, machines=2)).run().needed == ["node0"]
+
+
+def test_a_violation_outlives_a_later_failure(tmp_path):
+    def interrupt(done, total):
+        raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        Experiment(acting("differ"), run=RunConfig(storage=tmp_path)).run(interrupt)
+    assert json.loads((tmp_path / "acting/latest/result.json").read_text())["verdict"] == "violated"
 
 
 def test_a_log_answers_only_the_clients_that_are_left():
