@@ -14,8 +14,8 @@ import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from multiprocessing.connection import Connection, Pipe
 from typing import Any, TypeVar, cast
 
@@ -28,6 +28,8 @@ IDLE_TIMEOUT_S = 2.0
 """How long a worker is kept for another call."""
 CANCEL_POLL_INTERVAL_S = 0.05
 _PROGRAM = f"import sys; sys.path[:] = sys.argv[2:]; from {__name__} import serve; serve(int(sys.argv[1]))"
+_to_parent: list[Connection] = []
+"""The connection to the process whose calls this one executes, if it is a worker."""
 
 
 class WorkerCrashed(EnvironmentProblem):
@@ -87,6 +89,7 @@ def serve(descriptor: int) -> None:
     """Execute the calls that arrive on a connection. This is the main function of a worker."""
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # the caller handles a crash, so it must leave no core file
     with Connection(descriptor) as connection, suppress(EOFError):
+        _to_parent.append(connection)
         while True:
             function = connection.recv()
             connection.send(None)  # the timeout starts now
@@ -94,6 +97,18 @@ def serve(descriptor: int) -> None:
                 connection.send((function(), None))
             except Exception as error:
                 connection.send((None, error))
+
+
+@contextmanager
+def _untimed() -> Iterator[None]:
+    """If this process is a worker, stop the clock of its call, because the start of another worker is not its work."""
+    for connection in _to_parent:
+        connection.send(False)
+    try:
+        yield
+    finally:
+        for connection in _to_parent:
+            connection.send(True)
 
 
 class _Worker:
@@ -124,8 +139,9 @@ class _Worker:
     ) -> tuple[Any, Exception | None]:
         """Return the function's result and None, or None and its exception."""
         try:
-            self._connection.send(function)
-            self._receive(cancelled, None)
+            with _untimed():
+                self._connection.send(function)
+                self._receive(cancelled, None)
             return cast(tuple[Any, Exception | None], self._receive(cancelled, timeout))
         except (EOFError, OSError):
             code = self.process.wait()
@@ -134,14 +150,18 @@ class _Worker:
 
     def _receive(self, cancelled: threading.Event, timeout: float | None) -> Any:
         # Polls are counted, so that the time for which this process is suspended does not count.
-        waited_s = 0.0
-        while not self._connection.poll(CANCEL_POLL_INTERVAL_S):
-            waited_s += CANCEL_POLL_INTERVAL_S
-            if cancelled.is_set():
-                raise Cancelled
-            if timeout is not None and waited_s >= timeout:
-                raise TimedOut(f"the call was still running after {timeout:g} s")
-        return self._connection.recv()
+        waited_s, is_timed = 0.0, True
+        while True:
+            while not self._connection.poll(CANCEL_POLL_INTERVAL_S):
+                waited_s += CANCEL_POLL_INTERVAL_S * is_timed
+                if cancelled.is_set():
+                    raise Cancelled
+                if timeout is not None and waited_s >= timeout:
+                    raise TimedOut(f"the call was still running after {timeout:g} s")
+            message = self._connection.recv()
+            if not isinstance(message, bool):
+                return message
+            is_timed = message  # from `_untimed`
 
     def kill(self) -> None:
         self.process.kill()

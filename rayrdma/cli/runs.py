@@ -96,7 +96,7 @@ def run(
     schedule: Annotated[
         str, typer.Option(help="The simulator's schedule: constant, jitter or adversary.")
     ] = "constant",
-    timeout: Annotated[float, typer.Option(help="Seconds after which a round on Ray counts as blocked.")] = 30.0,
+    timeout: Annotated[float, typer.Option(help="Seconds after which a round on Ray ends without a verdict.")] = 30.0,
     register_bytes: Annotated[int | None, typer.Option(help="Size of each register, in bytes.")] = None,
     processes_per_actor: Annotated[
         int | None, typer.Option(help="Number of processes that share one Ray actor.")

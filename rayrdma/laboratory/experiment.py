@@ -96,7 +96,7 @@ class RunConfig:
         schedule: the simulator's schedule: ``constant`` (the common case), ``jitter`` or ``adversary``.
         seed: the seed for all random choices.
         rounds: the number of consecutive protocol instances to run on the same processes and memories.
-        timeout: the seconds after which a round on Ray counts as blocked.
+        timeout: the seconds after which a round on Ray ends without a verdict.
         register_bytes: the size of each register. If None, use the protocol's own size.
         storage: the directory in which to create the run folder. If None, nothing is written.
         trace: whether to draw the last round as diagram.html in the run folder. The simulator always records a

@@ -7,6 +7,7 @@ import select
 import signal
 import subprocess
 import sys
+import time
 import warnings
 from collections.abc import Callable
 from functools import partial
@@ -84,6 +85,7 @@ def test_the_hoffman_singleton_graph() -> None:
 
 SCRIPT = """
 import sys
+import time
 from rayrdma.clusters import isolation
 from rayrdma.clusters.tolerance import analyse
 from rayrdma.clusters.topology import make_topology
@@ -114,3 +116,17 @@ def test_no_solver_is_left_behind(sent: signal.Signals, tmp_path: Path) -> None:
         script.send_signal(sent)
         assert all([ends(each) for each in solvers])  # noqa: C419  (each call also closes its descriptor)
         assert script.communicate()[1] == ""
+
+
+class SlowToLoad:
+    def __reduce__(self):
+        return time.sleep, (3,)
+
+
+def call_another_worker():
+    return call_isolated(partial(str, SlowToLoad()))
+
+
+@pytest.mark.slow
+def test_the_start_of_a_nested_worker_does_not_count_towards_the_timeout() -> None:
+    assert call_isolated(call_another_worker, timeout=2) == "None"

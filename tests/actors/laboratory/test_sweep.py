@@ -36,7 +36,7 @@ def test_live_points_have_times_and_costs(tmp_path):
     assert (decided.verdict, blocked.verdict) == ("decided", "blocked")
     assert decided.first_messages >= 3 + 2  # a request to all, and the replies of both survivors
     assert 0 < decided.seconds < 3
-    assert Sweep(["paxos"], processes=[3], fractions=[0.3, 0.6], engine="ray", timeout=3.1).run(tmp_path).new_runs == 1
+    assert Sweep(["paxos"], processes=[3], fractions=[0.3, 0.6], engine="ray", timeout=3.1).run(tmp_path).new_runs == 0
 
 
 def test_a_live_point_that_fails_is_a_row(tmp_path):

@@ -36,7 +36,7 @@ MAX_POINTS = 1_000_000
 """The rows of a sweep stay in memory, at about a kilobyte each."""
 MAX_REASON_CHARACTERS = 1000
 DEFAULT_TIMEOUTS_S = {SIMULATED: 600.0, ARRAY: 600.0, LIVE: 60.0}
-"""A blocked live point waits for the whole limit. The other engines prove that a run is blocked, and end at once."""
+"""A live point that neither decides nor comes to rest takes the whole limit. A simulated one has a limit of events."""
 ARRAY_COINS: dict[type[Protocol], str] = {HybridBenOr: LOCAL, HybridBenOrCommonCoin: COMMON, MMPaxos: COMMON}
 """The protocols of the array engine, each with the ``--coin`` of ``rayrdma scale``."""
 

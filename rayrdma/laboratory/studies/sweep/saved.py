@@ -110,12 +110,9 @@ class SavedRows:
     def _may_end_otherwise(self, row: Row) -> bool:
         settings = self._grid.settings
         has_other_limits = (row.timeout, row.max_events) != (settings.timeout, settings.max_events)
-        is_blocked_live = row.engine == LIVE and row.verdict == BLOCKED
         # Up to 0.5.0, a failure after the start could be called invalid, and the loss of an actor blocked.
-        if row.version != VERSION and (is_blocked_live or row.verdict == INVALID):
+        if row.version != VERSION and (row.verdict == INVALID or (row.engine, row.verdict) == (LIVE, BLOCKED)):
             return True
-        if is_blocked_live:  # a timer that is longer than the timeout may still fire
-            return settings.timeout > row.timeout
         return row.verdict == LOST or (has_other_limits and row.verdict in (TIMEOUT, UNKNOWN))
 
     def _set_aside(self, rows: list[Row]) -> None:

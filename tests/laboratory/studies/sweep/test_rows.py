@@ -137,7 +137,8 @@ def test_a_row_that_an_earlier_version_may_have_misjudged_runs_again(verdict, tm
     grid = Sweep(["paxos"], processes=[3], engine="ray")._grid
     row = grid.job(*grid.points()).row(verdict, "")
     SavedRows(tmp_path, grid).add(msgspec.structs.replace(row, version="0.4.9"), None)
-    assert not (saved := SavedRows(tmp_path, grid)).rows
+    saved = SavedRows(tmp_path, grid)
+    assert not saved.rows
     saved.add(row, None)
     assert SavedRows(tmp_path, grid).rows
 
