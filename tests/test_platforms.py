@@ -43,6 +43,14 @@ for name in *rayrdma.__all__, "testing":
     except rayrdma.EnvironmentProblem:
         print(name)
 assert rayrdma.Experiment("paxos").run().verdict == "decided"
+
+class Own(rayrdma.Protocol):
+    name = "own"
+
+    async def propose(self, value):
+        self.process.decide("v0")
+
+assert rayrdma.Experiment(Own).run().verdict == "decided"
 sys.exit(main(["ls", "."]))
 """
 

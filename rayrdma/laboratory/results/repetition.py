@@ -17,7 +17,6 @@ from functools import partial
 from typing import Any, TypeVar
 from weakref import WeakSet
 
-from rayrdma.actors.laboratory import by_value
 from rayrdma.clusters.isolation import WorkerCrashed, call_isolated
 from rayrdma.laboratory.faults.behaviour import Behaviour
 from rayrdma.laboratory.faults.byzantine import resolve_behaviour
@@ -66,8 +65,7 @@ def check_repeatable(
     if lines is None:
         with _silenced():
             lines = run()
-    # A file without a main guard starts its runs again when the worker loads it. Those must not start workers.
-    copy = None if _is_repeating or protocol in _UNCOPYABLE else _pickle(run, classes)
+    copy = _pickle(run, classes) if _can_start_workers() and protocol not in _UNCOPYABLE else None
     is_confirmed = copy is not None and _confirms(copy, lines)
     # Only a second run in the same process shows the state that the first one has left behind.
     if not is_confirmed or len(lines) <= MAX_TWICE_REPEATED_EVENTS:
@@ -79,8 +77,14 @@ def check_repeatable(
 
 def in_new_processes(call: Callable[[], T]) -> Iterator[T]:
     """Yield the result of ``call`` in a new process for each of the `HASH_SEEDS`, without its output."""
-    for hash_seed in HASH_SEEDS if not _is_repeating else ():
+    for hash_seed in HASH_SEEDS if _can_start_workers() else ():
         yield call_isolated(_like_here(call), hash_seed=hash_seed, is_fresh=True)
+
+
+def _can_start_workers() -> bool:
+    # A file without a main guard starts its runs again when a worker loads it, which would start workers for ever.
+    # Workers also need Linux, and the simulator does not.
+    return not _is_repeating and sys.platform == "linux"
 
 
 def _confirms(copy: bytes, lines: TraceLines) -> bool:
@@ -117,6 +121,8 @@ def _pickle(run: Callable[[], TraceLines], classes: Classes) -> bytes | None:
         file = io.BytesIO()
         _ReferencePickler(file, classes).dump(run)
         return file.getvalue()
+    from rayrdma.actors.laboratory import by_value  # imported late: needs Linux
+
     try:
         return by_value.dump(run, classes)
     except UsageError:
