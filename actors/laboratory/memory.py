@@ -72,7 +72,8 @@ class MemoryHost(ParticipantHost):
     def __init__(self, wiring: Wiring, numbers: list[int]) -> None:
         self._wiring = wiring
         self._layout = MemoryLayout(wiring.scenario)
-        self._raw_regions = cache(lambda memory: as_bytes(self._layout.regions(memory)))
+        self._raw_regions = cache(lambda memory: as_bytes(self._regions(memory)))
+        self._has_value_files = False
         self._numbers = numbers
         self._segments: dict[int, Segment] = {}
         self._crashed: set[int] = set()
@@ -108,6 +109,7 @@ class MemoryHost(ParticipantHost):
         self._host_of = host_of
         agents = {}
         if transport == "shm":
+            self._has_value_files = True
             self._create_segments(self._wiring)
             return "", {}
         if transport == "verbs":
@@ -125,17 +127,22 @@ class MemoryHost(ParticipantHost):
         server = TcpServer(endpoint, secrets.__getitem__, lambda _, host: self._serve_host(host), report=report)
         return server.address, agents
 
+    def _regions(self, number: int) -> list[Region]:
+        """Return a memory's regions. Only shm stores long values in files, because only its directory stays."""
+        regions = self._layout.regions(number)
+        return regions if self._has_value_files else [replace(region, short_bytes=0) for region in regions]
+
     def _create_segments(self, wiring: Wiring) -> None:
         reserve_files(len(self._numbers))
         for created, number in enumerate(self._numbers):
             users = len(self._layout.users(number))
-            self._segments[number] = Segment.create(wiring.segment_path(number), users, self._layout.regions(number))
+            self._segments[number] = Segment.create(wiring.segment_path(number), users, self._regions(number))
             if not created:
                 self._check_space(wiring.folder)
 
     def _check_space(self, directory: str) -> None:
         """Raise EnvironmentProblem if the memories after the first would not fit, before they fill the node's RAM."""
-        regions = [region for region in self._layout.declared if not region.covers]
+        regions = [region for region in self._regions(self._numbers[0]) if not region.covers]
         needed = (len(self._numbers) - 1) * sum(region.registers * buffer_bytes(region) for region in regions)
         if needed > (free := space_in(directory).free):
             raise EnvironmentProblem(

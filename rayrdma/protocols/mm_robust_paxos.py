@@ -331,7 +331,12 @@ class MMRobustPaxos(Protocol):
     def regions(cls, n: int) -> list[Region]:
         size = COPY_BYTES * n * max_messages(n)
         kind = tuple[Signed[Header], ...]
-        copies = [Region(copy_of(p), 1, exclusive_writer(p, n), of=kind, register_bytes=size) for p in range(n)]
+        # Reserving the worst case would take n⁴ bytes in all. The first turn needs n + 2 copies.
+        usual = min(size, 2 * COPY_BYTES * (n + 2))
+        copies = [
+            Region(copy_of(p), 1, exclusive_writer(p, n), of=kind, register_bytes=size, short_bytes=usual)
+            for p in range(n)
+        ]
         return [*copies, view(COPIES, copies)]
 
     @classmethod

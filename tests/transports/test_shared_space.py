@@ -59,3 +59,12 @@ def test_no_blob_log_or_snapshot_takes_promised_pages(stores, tmp_path):
     with pytest.raises(OSError, match="No space"):
         files.pin("log-1", id_of(content), content)
     assert [path.name for path in tmp_path.rglob("*") if path.is_file()] == ["memory"]
+
+
+def test_bytes_that_look_like_the_name_of_a_file_are_only_a_value(tmp_path):
+    region = Region("cell", 1, everyone(1), register_bytes=1000, short_bytes=100)
+    with Segment.create(tmp_path / "memory", 1, [region], 1) as segment:
+        endpoint = FileEndpoint(segment, region, 0, 1)
+        endpoint.write(0, b"/memory")
+        assert endpoint.read(0) == b"/memory"
+        del endpoint

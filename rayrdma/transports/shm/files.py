@@ -67,8 +67,11 @@ class FileEndpoint(Endpoint):
                 outcome = self._write_long(register, value, ())
             elif sum(map(len, data := self.region.encode_pieces(value))) > self.region.short_bytes:
                 outcome = self._write_long(register, value, data)
+            elif (payload := b"".join(data))[:1] == NAME and len(payload) > 1:
+                # A Byzantine process may write any bytes, and readers must not take them for the name of a file.
+                outcome = self._write_long(register, value, data)
             else:
-                outcome = super().write(register, b"".join(data))
+                outcome = super().write(register, payload)
                 if outcome is ACK and self._files and register in self._files:
                     _remove(self._files.pop(register))
             if outcome is not ACK:
@@ -181,7 +184,8 @@ def _file_of(value: Any) -> str:
 
 
 def _record_file(value: Any, file: str) -> None:
-    _written_files[id(value)] = weakref.ref(value, partial(_written_files.pop, id(value))), file
+    with contextlib.suppress(TypeError):  # a tuple, for example, has no weak references, and so gets a file each time
+        _written_files[id(value)] = weakref.ref(value, partial(_written_files.pop, id(value))), file
 
 
 def _remove(file: str) -> None:

@@ -10,7 +10,9 @@ from rayrdma.laboratory.checks.registry import check
 from rayrdma.laboratory.experiment import Experiment, RunConfig, ScalingConfig
 from rayrdma.laboratory.faults.plan import After, Crash
 from rayrdma.laboratory.inputs.scenario import Scenario
+from rayrdma.model.permissions import everyone
 from rayrdma.model.protocol import Protocol
+from rayrdma.model.regions import Region
 from rayrdma.protocols import BenOr, HybridBenOr, HybridBenOrCommonCoin, HybridBenOrRegisters, MMPaxos
 from tests.protocols.graphs.test_protocols import Trespasser
 
@@ -117,3 +119,25 @@ def test_ben_or_needs_messages_only(on_ray: str) -> None:
         observation = coordinator.run_round(1)
     assert check(observation) == []
     assert {decided.process for decided in observation.decisions} == {2, 3, 4}
+
+
+class LongValues(Protocol):
+    """Each process decides what it reads back after writing a value that is longer than ``short_bytes``."""
+
+    name = "long-values"
+    elects = False
+
+    @classmethod
+    def regions(cls, n):
+        return [Region("cell", n, everyone(n), of=tuple[str, ...], register_bytes=10_000, short_bytes=100)]
+
+    async def propose(self, value):
+        await self.process.write(0, "cell", self.process.id, ("v0",) * 1000)
+        self.process.decide((await self.process.read_region(0, "cell"))[self.process.id][-1])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("transport", ["shm", "ray-channel"])
+def test_a_value_may_be_longer_than_the_usual_size_of_its_region(on_ray, transport):
+    scaling = ScalingConfig(2, 1, processes_per_actor=2)
+    assert Experiment(LongValues, scaling=scaling, run=RunConfig("ray", transport, rounds=2)).run().verdict == "decided"
