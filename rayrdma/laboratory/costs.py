@@ -25,7 +25,7 @@ class Costs(msgspec.Struct, frozen=True):
         signatures: the signatures made. `Result.signatures` also has those that were verified.
         connections: the pairs of a process and a memory that it accessed. As in the talk, a message needs no
             connection, and neither does a process's own memory in a graph.
-        uncounted: on Ray, the number of processes whose counts are missing, because their actor was killed or did not
+        uncounted: on Ray, the number of processes whose counts are missing, because their actor was lost or did not
             answer during the round.
     """
 
