@@ -169,7 +169,7 @@ def test_a_log_refuses_a_behaviour_that_breaks_it_before_anything_is_started_or_
 def test_a_log_that_would_fail_in_a_later_round_is_refused_before_the_first(tmp_path: Path, monkeypatch):
     simulate = experiment.simulate
 
-    def fail_after_one_round(scenario):
+    def fail_after_one_round(scenario, **_):
         yield next(simulate(scenario))
         raise ProtocolError("p0's protocol raised KeyError")
 
