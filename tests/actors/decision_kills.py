@@ -107,7 +107,7 @@ def _round_with_a_kill(coordinator: Coordinator, instance: int, rng: random.Rand
 def _hold(observation: Observation, survivors: set[int]) -> None:
     """Agreement and validity, and every survivor has decided."""
     assert check(observation) == [], observation
-    assert not observation.undecided, observation.undecided
+    assert (observation.undecided, observation.holdup) == ({}, None)
     assert survivors <= {decided.process for decided in observation.decisions}, (survivors, observation.decisions)
 
 

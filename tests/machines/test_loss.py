@@ -44,7 +44,7 @@ with Coordinator.start(scenario) as coordinator:
             instance += 1
             began = time.monotonic()
             seen = coordinator.run_round(instance)
-            assert seen.decisions and not seen.undecided, (seen.decisions, seen.undecided)
+            assert seen.decisions and not (seen.undecided or seen.holdup), (seen.decisions, seen.undecided, seen.late)
             if until(seen):
                 return time.monotonic() - began
     tell(["paused", decide(lambda seen: len(seen.decisions) == 3)])

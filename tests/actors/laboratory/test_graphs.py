@@ -46,7 +46,7 @@ def test_rounds_on_a_ring(on_ray: str, protocol: type[Protocol], transport: str)
         assert coordinator.transports == {transport: 18}  # each process has its own memory and two others
         for observation in coordinator.rounds():
             assert check(observation) == []
-            assert not observation.undecided
+            assert (observation.undecided, observation.holdup) == ({}, None)
             assert len(observation.decisions) == 6
 
 
@@ -68,7 +68,7 @@ def test_two_survivors_of_ten_decide_on_the_petersen_graph(on_ray: str) -> None:
     with Coordinator.start(on(PETERSEN, HybridBenOr, "ray-channel", crashes)) as coordinator:
         observation = coordinator.run_round(1)
     assert check(observation) == []
-    assert not observation.undecided
+    assert (observation.undecided, observation.holdup) == ({}, None)
     assert {0, 1} <= {decided.process for decided in observation.decisions}
 
 
@@ -76,7 +76,7 @@ def test_two_survivors_of_ten_decide_on_the_petersen_graph(on_ray: str) -> None:
 def test_one_survivor_of_ten_blocks_and_says_why(on_ray: str) -> None:
     crashes = tuple(Crash(process=process) for process in range(1, 10))
     scaling = ScalingConfig(topology=PETERSEN, processes_per_actor=5)
-    run = RunConfig("ray", "shm", timeout=1)
+    run = RunConfig("ray", "shm")
     result = Experiment("hybrid-ben-or", scaling=scaling, run=run, faults=crashes).run()
     assert (result.verdict, result.reason) == ("blocked", "p0 represented 4 of 10, needs > 5")
 

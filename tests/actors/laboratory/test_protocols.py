@@ -40,7 +40,7 @@ def test_rounds_decide_in_the_delays_of_the_common_case(on_ray: str, protocol: t
     for observation in observations:
         assert check(observation) == []
         assert {decided.process for decided in observation.decisions} == {0, 1, 2}
-        assert not observation.undecided
+        assert (observation.undecided, observation.holdup) == ({}, None)
     depths = Counter(observation.decisions[0].depth for observation in observations)
     if issubclass(protocol, RobustBackup):
         return  # they look at each other's books: how deep a decision is depends on what has come when they look

@@ -33,7 +33,7 @@ def test_the_crash_of_a_packed_process_stops_it_alone(on_ray: str) -> None:
         for instance in range(1, 5):
             observation = coordinator.run_round(instance)
             assert check(observation) == []
-            assert not observation.undecided
+            assert (observation.undecided, observation.holdup) == ({}, None)
             deciders.append({decided.process for decided in observation.decisions})
         # Process 0 leads and writes three times a round: its fifth write is in the second.
         assert deciders == [{0, 1, 3}, {1, 3}, {1, 3}, {1, 3}]

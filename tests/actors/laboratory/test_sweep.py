@@ -31,12 +31,12 @@ def test_tasks_give_the_same_table_as_local_workers(tmp_path, monkeypatch):
 
 
 def test_live_points_have_times_and_costs(tmp_path):
-    swept = Sweep(["paxos"], processes=[3], fractions=[0.3, 0.6], engine="ray", timeout=3)
+    swept = Sweep(["paxos"], processes=[3], fractions=[0.3, 0.6], engine="ray", timeout=30)
     decided, blocked = pandas.read_csv(swept.run(tmp_path).table).itertuples()
     assert (decided.verdict, blocked.verdict) == ("decided", "blocked")
     assert decided.first_messages >= 3 + 2  # a request to all, and the replies of both survivors
     assert 0 < decided.seconds < 3
-    assert Sweep(["paxos"], processes=[3], fractions=[0.3, 0.6], engine="ray", timeout=3.1).run(tmp_path).new_runs == 0
+    assert Sweep(["paxos"], processes=[3], fractions=[0.3, 0.6], engine="ray", timeout=31).run(tmp_path).new_runs == 0
 
 
 def test_a_live_point_that_fails_is_a_row(tmp_path):

@@ -57,7 +57,7 @@ def scenario(transport: str = "auto") -> Scenario:
 def delays(observation: Observation) -> dict[str, set[int]]:
     """Those of everything that was done."""
     assert check(observation) == []
-    assert not observation.undecided
+    assert (observation.undecided, observation.holdup) == ({}, None)
     took = defaultdict(set)
     for decided in observation.decisions:
         if decided.depth:  # else this process was told

@@ -282,7 +282,10 @@ class Fleet:
         others = {process: fork for process, fork in self._live().items() if process in lawless}
         self._ask(others, "end_round", instance)
         reports |= self._ask(others, "reports")
-        return observe(self.scenario, RoundRecord([report for each in reports.values() for report in each]))
+        every = [report for each in reports.values() for report in each]
+        # No coordinator proves that the round is at rest, so whoever has not finished by the timeout counts as blocked.
+        is_blocked = any(not (each.has_finished or each.process in lawless) for each in every)
+        return observe(self.scenario, RoundRecord(every, came_to_rest=is_blocked))
 
     def looks(self) -> dict[int, dict[str, Any]]:
         """What the connections of each live process know about themselves."""
