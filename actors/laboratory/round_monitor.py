@@ -310,7 +310,7 @@ class RoundMonitor:
         away = {id for party in participants.memories if self._is_unreachable(party.node) for id in party.members}
         wave = Wave(
             {id: self._wave[id] for id in self._hosts},
-            {party.id: report.sent for party, report in self.reported.items() if party.alive},
+            {party.id: report.sent for party, report in self.reported.items()},
             frozenset(participants.dead_memories.copy() | away),
         )
         self._wave = {}
