@@ -20,10 +20,12 @@ class Progress(NamedTuple):
     Attributes:
         has_returned: whether they have returned, and the round awaits no restart of theirs.
         has_finished: whether they have finished, by the rule of `rayrdma.model.finishing`.
+        unanswered: once they have returned, the memories at which they still have operations in flight.
     """
 
     has_returned: bool = False
     has_finished: bool = False
+    unanswered: frozenset[int] = frozenset()
 
 
 @dataclass(frozen=True)

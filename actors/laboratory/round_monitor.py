@@ -165,7 +165,7 @@ class RoundMonitor:
     def _end_if_due(self) -> bool:
         """End the round if it is over or has timed out, and return whether it has been ended."""
         progress = [self._departed, *(host.progress for host in self._hosts.values())]
-        at_rest = self.rest.is_at_rest or all(each.has_returned for each in progress)
+        at_rest = self.rest.is_at_rest or all(each.has_returned and not self._must_drain(each) for each in progress)
         all_finished = all(each.has_finished for each in progress)
         self.was_over = is_over(self._scenario.protocol, at_rest=at_rest, all_finished=all_finished)
         if not self.was_over and self._network:
@@ -176,6 +176,19 @@ class RoundMonitor:
         for host in self._hosts.values():
             host.party.actor.end_round.remote(self._instance)
         return True
+
+    def _must_drain(self, progress: Progress) -> bool:
+        """Return whether the round waits for operations that processes have left behind, which may trigger a fault."""
+        if not progress.unanswered or self._instance != self._scenario.rounds:
+            return False  # an earlier round would run at the pace of the slowest memory
+        if any(cut.at < self._timeout_s < cut.until for cut in self._network.partitions):
+            return False  # they may be held back until after the timeout
+        return not progress.unanswered <= self._silent_memories()
+
+    def _silent_memories(self) -> frozenset[int]:
+        """Return the memories that have crashed or are unreachable."""
+        parties = (party for party in self._participants.memories if self._is_unreachable(party.node))
+        return frozenset(self._participants.dead_memories).union(*(party.members for party in parties))
 
     def _find_cut_off(self) -> set[int]:
         """Return the unfinished processes if all of them are cut off and the round does not wait, or else none."""
@@ -306,12 +319,10 @@ class RoundMonitor:
             self._calls[host.party.actor.report_round.remote()] = host, self._on_interrupted_report
 
     def _examine_wave(self) -> None:
-        participants = self._participants
-        away = {id for party in participants.memories if self._is_unreachable(party.node) for id in party.members}
         wave = Wave(
             {id: self._wave[id] for id in self._hosts},
             {party.id: report.sent for party, report in self.reported.items()},
-            frozenset(participants.dead_memories.copy() | away),
+            self._silent_memories(),
         )
         self._wave = {}
         self.stalls.examine(wave, min(time.monotonic() - self._wave_at, STATUS_INTERVAL_S))

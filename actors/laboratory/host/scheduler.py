@@ -88,7 +88,10 @@ class Scheduler:
                 self._wait(deadline)
 
     def _progress(self) -> Progress:
-        return Progress(not self._running, not self.unfinished)
+        if self._running:
+            return Progress(False, not self.unfinished)
+        waiting = (self.processes[id] for id in self._awaiting_memory if self.processes[id].instead is None)
+        return Progress(True, not self.unfinished, frozenset().union(*(each.pending_memories for each in waiting)))
 
     def _account(self, due: Collection[int]) -> None:
         for id in filter(self.processes.__contains__, due):

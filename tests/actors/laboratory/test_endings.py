@@ -6,7 +6,20 @@ import time
 
 import pytest
 
-from rayrdma import After, Crash, Experiment, Partition, Pause, Protocol, Record, Restart, RunConfig, ScalingConfig
+from rayrdma import (
+    After,
+    Crash,
+    Experiment,
+    Partition,
+    Pause,
+    Protocol,
+    Record,
+    Region,
+    Restart,
+    RunConfig,
+    ScalingConfig,
+    everyone,
+)
 from rayrdma.actors.laboratory.coordinator import Coordinator
 from rayrdma.actors.process.omega import is_process_dead, is_process_running
 from rayrdma.laboratory.results.result import Cause
@@ -144,3 +157,21 @@ def test_a_loss_stays_listed_in_later_rounds_that_decide():
         for instance in 2, 3:
             observation = coordinator.run_round(instance)
             assert (len(observation.decisions), observation.losses) == (2, ["node0 has lost m1"])
+
+
+def test_the_last_round_outlasts_a_write_that_nobody_awaits():
+    class Leaving(Base):
+        needs_memories = True
+
+        @classmethod
+        def regions(cls, n):
+            return [Region("cell", 1, everyone(n))]
+
+        async def propose(self, value):
+            for number in range(3 if self.process.id == 0 else 0):
+                self.process.write(0, "cell", 0, number)
+            self.process.decide("v0")
+
+    faults = [Crash(memory=0, at=After("write", 3))]
+    result = Experiment(Leaving, scaling=ScalingConfig(2, 1), run=RunConfig("ray", "ray-channel"), faults=faults).run()
+    assert (result.verdict, result.never_struck, result.losses) == ("decided", [], [])
