@@ -14,8 +14,8 @@ from contextlib import contextmanager, suppress
 from dataclasses import is_dataclass
 from enum import Enum
 from functools import cached_property, lru_cache, partial
-from itertools import count
-from operator import is_
+from itertools import chain, count, islice
+from operator import is_, methodcaller
 from types import CellType, CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
 from typing import Any, NamedTuple
 
@@ -24,7 +24,10 @@ import msgspec
 from .errors import ProtocolError
 from .source_location import is_library_file
 
+MAX_ITEMS_PER_INNER_CHECK = 200
+"""A search compares more items than this only after a batch of runs, because that would outweigh a single one."""
 _MISSING = object()
+_VALUES = methodcaller("values")
 _ATOMS = frozenset((type(None), bool, int, float, str, bytes))
 
 
@@ -47,8 +50,12 @@ class SharedState:
         self._packages = {base.__module__.partition(".")[0] for base in protocol.__mro__}
         self._packages -= {"rayrdma", *sys.stdlib_module_names} - {"__main__"}
         self._watched: list[_Watched] = []
+        self._size = 0
         self._pending: deque[tuple[str, Any]] = deque((base.__name__, base) for base in protocol.__mro__)
         self._names: dict[int, tuple[str, dict[str, Any], set[str]]] = {}  # the globals that code names, by module
+        self._container_names: list[str] = []
+        self._containers: list[Any] = []
+        self.is_guarding = False
         seen = {}
         while self._pending:
             name, value = self._pending.popleft()
@@ -57,6 +64,9 @@ class SharedState:
                 self._visit(name, value)
         for label, namespace, names in self._names.values():
             self._watch_namespace(label, namespace, namespace.__setitem__, namespace.__delitem__, [*names])
+        containers = _Containers(self._container_names, self._containers)
+        self._watched.append(_Watched(containers.is_unchanged, containers.undo))
+        self._size += len(containers.items)
 
     @property
     def is_unchanged(self) -> bool:
@@ -66,12 +76,18 @@ class SharedState:
     @contextmanager
     def guard(self) -> Iterator[None]:
         """Raise SharesState if the block changes a variable. That replaces its own error, which may be a result."""
+        was_guarding, self.is_guarding = self.is_guarding, True
+        is_due = not was_guarding or self._size <= MAX_ITEMS_PER_INNER_CHECK
         try:
             yield
         except Exception:
-            self._check()
+            if is_due:
+                self._check()
             raise
-        self._check()
+        finally:
+            self.is_guarding = was_guarding
+        if is_due:
+            self._check()
 
     def _check(self) -> None:
         # Undo the changes. Otherwise the next run could write the same values again, and seem to change nothing.
@@ -102,15 +118,18 @@ class SharedState:
         elif isinstance(value, ModuleType):
             return  # `_visit_function` knows which of its variables are used
         elif isinstance(value, dict | list | set | deque):
-            self._visit_container(name, value)
+            self._container_names.append(name)
+            self._containers.append(value)
+            self._add(name, *_items_of(value))
         elif isinstance(value, tuple | frozenset):
             self._add(name, *value)
         elif isinstance(value, msgspec.Struct):
             self._add(name, *msgspec.structs.astuple(value))
-        elif isinstance(value, bytearray | array | count) or type(value).__name__ == "ndarray":
+        elif isinstance(value, bytearray | array | count) or hasattr(type(value), "__array_interface__"):
             read = partial(repr, value) if isinstance(value, count) else lambda: memoryview(value).tobytes()
-            with suppress(ValueError):  # NumPy offers no view of some types
+            with suppress(ValueError, TypeError):  # not every array offers a view
                 before = read()
+                self._size += len(before) // 256  # bytes are compared much faster than objects
                 self._watched.append(_Watched(lambda: read() == before, lambda: name))
         elif self._is_own(type(value).__module__) or is_dataclass(value) or isinstance(value, SimpleNamespace):
             self._add(name, type(value))
@@ -177,25 +196,50 @@ class SharedState:
 
         self._watched.append(_Watched(partial(_holds_same, values, values()), undo))
 
-    def _visit_container(self, name: str, container: Any) -> None:
-        before = dict(container) if isinstance(container, dict) else [*container]
 
-        def items() -> list[Any]:
-            return [*container, *container.values()] if isinstance(container, dict) else [*container]
+class _Containers:
+    """The items of many containers in flat lists, so that a large table takes little space and is compared quickly."""
 
-        def undo() -> str | None:
-            if isinstance(container, set) and container == {*before}:  # only its order differs
-                return None
-            container.clear()
+    def __init__(self, names: list[str], containers: list[Any]) -> None:
+        self._names, self._containers = names, containers
+        self._dicts = [each for each in containers if isinstance(each, dict)]
+        self._lengths = [*map(len, containers)]
+        self.items = self._read()
+
+    def _read(self) -> list[Any]:
+        return [*chain.from_iterable(self._containers), *chain.from_iterable(map(_VALUES, self._dicts))]
+
+    def is_unchanged(self) -> bool:
+        return [*map(len, self._containers)] == self._lengths and _holds_same(self._read, self.items)
+
+    def undo(self) -> str | None:
+        keys, values = iter(self.items), iter(self.items[sum(self._lengths) :])
+        changed = None
+        for name, container, length in zip(self._names, self._containers, self._lengths, strict=True):
+            before = [*islice(keys, length)]
             if isinstance(container, dict):
-                for key in before:
-                    container[key] = before[key]
-            else:
-                (container.update if isinstance(container, set) else container.extend)(before)
-            return name
+                before += islice(values, length)
+            if _restore(container, before):
+                changed = changed or name
+        return changed
 
-        self._watched.append(_Watched(partial(_holds_same, items, items()), undo))
-        self._add(name, *items())
+
+def _items_of(container: Any) -> list[Any]:
+    return [*container, *container.values()] if isinstance(container, dict) else [*container]
+
+
+def _restore(container: Any, before: list[Any]) -> bool:
+    """Give a container its earlier `_items_of` back, and return whether it had changed."""
+    # A set may have only another order.
+    if container == {*before} if isinstance(container, set) else _holds_same(partial(_items_of, container), before):
+        return False
+    container.clear()
+    if isinstance(container, dict):
+        for key, value in zip(before, before[len(before) // 2 :], strict=False):
+            container[key] = value
+    else:
+        (container.update if isinstance(container, set) else container.extend)(before)
+    return True
 
 
 def _holds_same(read: Callable[[], list[Any]], before: list[Any]) -> bool:
@@ -222,6 +266,6 @@ def _latest_record(protocol: type) -> list[SharedState]:
 def shared_state_of(protocol: type) -> SharedState:
     """Return a current record. A search asks before every run, so the previous record is kept while it is true."""
     latest = _latest_record(protocol)
-    if not latest[0].is_unchanged:
+    if not (latest[0].is_guarding or latest[0].is_unchanged):
         latest[0] = SharedState(protocol)
     return latest[0]

@@ -71,6 +71,19 @@ def test_a_shared_variable_is_refused_by_name_every_time(name):
             start()
 
 
+LARGE = {number: [number] for number in range(1000)}
+
+
+def test_a_search_notices_a_change_of_a_large_table_and_restores_it():
+    class Mine(Base):
+        def act(self, value):
+            LARGE[500].append(value)
+
+    with pytest.raises(ProtocolError, match="changes the global LARGE"):
+        explore(Mine, 5)
+    assert {number: [number] for number in range(1000)} == LARGE
+
+
 def test_a_variable_of_an_enclosing_function_is_refused():
     heard = []
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from rayrdma.model.consensus import CONSENSUS
 from rayrdma.model.finishing import RETURNED
+from rayrdma.model.tasks import Shortfall
 
 from .observation import Check, Observation, Violation
 
@@ -51,6 +52,11 @@ class TerminatesIf:
 def must_terminate(observation: Observation) -> bool:
     """Return whether the protocol's problem requires every live process to decide in this run."""
     return all(part.condition(observation) for part in observation.protocol.problem if isinstance(part, TerminatesIf))
+
+
+def has_used_up_rounds(observation: Observation) -> bool:
+    """Return whether a process waits because its implementation allows no more rounds, which shows nothing."""
+    return any(isinstance(wait, Shortfall) and wait.is_limit for wait in observation.undecided.values())
 
 
 def blocked(observation: Observation) -> Mapping[int, str]:

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from rayrdma.laboratory.checks.observation import Holdup, Observation
-from rayrdma.laboratory.checks.outcome import blocked, must_terminate
+from rayrdma.laboratory.checks.outcome import blocked, has_used_up_rounds, must_terminate
 from rayrdma.laboratory.checks.registry import Checked
 from rayrdma.laboratory.faults.listing import MAX_FULL_LIST, list_briefly, list_parties
 from rayrdma.laboratory.inputs.reference import LOGS
@@ -72,9 +72,8 @@ def _find_cause(observation: Observation, checked: Sequence[Checked], ended: boo
     # A process that waits at a timeout may only be late, so the holdup comes before the waits.
     if observation.holdup is not None:
         return _HOLDUPS[observation.holdup]
-    if waits := blocked(observation):
-        is_at_limit = any(isinstance(wait, Shortfall) and wait.is_limit for wait in waits.values())
-        return Cause.ROUND_LIMIT if is_at_limit else Cause.WAITING
+    if blocked(observation):
+        return Cause.ROUND_LIMIT if has_used_up_rounds(observation) else Cause.WAITING
     if not ended:
         return Cause.STILL_ACTIVE if observation.live else Cause.EVENT_LIMIT
     if _missed_checks(checked):

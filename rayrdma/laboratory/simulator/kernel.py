@@ -193,6 +193,10 @@ class Kernel(Engine):
     def _is_awaited(self, process: SimulatedProcess) -> bool:
         return not (process.crashed or process.byzantine or self.has_finished(process.id))
 
+    def has_started(self, process: int) -> bool:
+        """Return whether a process has taken its first step."""
+        return process in self._started
+
     def has_finished(self, process: int) -> bool:
         """Return whether a process has finished. One that has crashed may have finished before."""
         main = self._started.get(process)

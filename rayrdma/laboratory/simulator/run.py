@@ -69,8 +69,8 @@ def round_is_over(kernel: Kernel) -> bool:
 def fault_had_effect(fault: Fault, kernel: Kernel) -> bool:
     """Return whether a fault affected this run. One that came after the protocol had finished did not."""
     trace = kernel.trace or []
-    if isinstance(fault, Byzantine):
-        return True
+    if isinstance(fault, Byzantine):  # a process that crashes at the start never runs its behaviour
+        return kernel.has_started(fault.process)
     if isinstance(fault, Restart | LostCompletion | ClockSkew):
         return fault in kernel.world.struck
     if isinstance(fault, Partition):

@@ -13,7 +13,7 @@ from functools import partial
 
 from rayrdma.laboratory.checks.goals import goals_met
 from rayrdma.laboratory.checks.observation import Observation, Violation
-from rayrdma.laboratory.checks.outcome import blocked, describe_blocked, must_terminate
+from rayrdma.laboratory.checks.outcome import blocked, describe_blocked, has_used_up_rounds, must_terminate
 from rayrdma.laboratory.checks.registry import (
     Checked,
     CheckFailed,
@@ -141,7 +141,8 @@ class Case:
         # The clients of a built-in log make a fixed number of requests, for which the limit of events is ample.
         if not wrong and issubclass(protocol, ReplicatedLog) and not stepper.quiescent:
             wrong.append(Violation("termination", f"clients are still waiting after {stepper.events} events"))
-        if not wrong and observation.undecided and requires_termination(protocol) and self._is_tolerated():
+        is_blocked = observation.undecided and not has_used_up_rounds(observation)
+        if not wrong and is_blocked and requires_termination(protocol) and self._is_tolerated():
             claim = f", although {protocol.name} claims to tolerate these failures" if self.scenario.faults else ""
             wrong += (
                 Violation("termination", describe_blocked(*each) + claim) for each in blocked(observation).items()

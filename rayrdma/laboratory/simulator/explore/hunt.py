@@ -16,6 +16,7 @@ from rayrdma.laboratory.simulator.determinism import check_deterministic
 from rayrdma.laboratory.simulator.stepper import ReplayEventOrder
 from rayrdma.laboratory.simulator.watchdog import Watchdog
 from rayrdma.model.protocol import Protocol
+from rayrdma.model.shared_state import shared_state_of
 
 from .case import Case, CaseResult, requires_termination
 from .draw import EXPLORED_FAULT_KINDS, Draw, Shape, draw
@@ -127,7 +128,7 @@ def hunt(
     """
     tally = Tally()
     ends_at_decisions = protocol.byzantine and protocol.decides and not protocol.recovers
-    with Watchdog():  # one watchdog for all runs is cheaper than one for each
+    with shared_state_of(protocol).guard(), Watchdog():  # one of each for all runs is cheaper than one for each run
         for seed in seeds:
             drawn = draw(protocol, seed, strategy, kinds, shape, events)
             short = ends_at_decisions and seed % FULL_RUN_CYCLE_SEEDS >= FULL_RUNS_PER_CYCLE

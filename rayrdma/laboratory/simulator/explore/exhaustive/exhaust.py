@@ -24,7 +24,7 @@ from rayrdma.laboratory.simulator.schedule import OmegaOutput
 from rayrdma.laboratory.simulator.watchdog import Watchdog
 from rayrdma.model.graph import graph_from_edges
 from rayrdma.model.protocol import Protocol
-from rayrdma.model.shared_state import SharedState
+from rayrdma.model.shared_state import shared_state_of
 from rayrdma.model.trace import Decided, Noted
 
 from .automata import ProcessOutcome
@@ -103,7 +103,7 @@ def exhaust(
     def search(scenario: Scenario, symmetric: bool) -> Space:
         outcomes, findings = found.outcomes, len(found.findings)
         try:
-            with SharedState(scenario.protocol).guard(), Watchdog():
+            with shared_state_of(scenario.protocol).guard(), Watchdog():
                 system = StateGraph(scenario, bounds, reduce)
                 return _search_scenario(scenario, system, symmetric, found, states - found.states, enough, enough_yet)
         except Asymmetric:  # the protocol distinguishes between memories, so search again without that reduction
