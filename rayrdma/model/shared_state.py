@@ -1,31 +1,36 @@
 """Refuses a protocol whose processes share a Python variable, such as a dict in the class body.
 
 The processes of one interpreter would communicate through it, and those on different nodes would not. The guard
-records every variable that the protocol's own code can name, and all containers in them, and compares them after a run.
+records every variable that the protocol's own code can name, and all containers in them. It compares them after each of
+the first events, because a process may undo its change later, and again at the end.
 """
 
 from __future__ import annotations
 
+import dis
 import sys
 from array import array
-from collections import deque
-from collections.abc import Callable, Iterator, Mapping
+from collections import defaultdict, deque
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import is_dataclass
 from enum import Enum
 from functools import cached_property, lru_cache, partial
+from importlib import import_module
+from importlib.util import find_spec
 from itertools import chain, count, islice
 from operator import is_, methodcaller
-from types import CellType, CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
+from types import CodeType, FunctionType, MemberDescriptorType, MethodType, ModuleType, SimpleNamespace
 from typing import Any, NamedTuple
 
 import msgspec
 
 from .errors import ProtocolError
+from .memos import Memos, cached_calls
 from .source_location import is_library_file
 
-MAX_ITEMS_PER_INNER_CHECK = 200
-"""A search compares more items than this only after a batch of runs, because that would outweigh a single one."""
+MAX_SAMPLES, MAX_SAMPLED_ITEMS = 400, 200_000
+"""The limits on the comparisons between events, and on the items in all of them."""
 _MISSING = object()
 _VALUES = methodcaller("values")
 _ATOMS = frozenset((type(None), bool, int, float, str, bytes))
@@ -43,7 +48,11 @@ class _Watched(NamedTuple):
 
 
 class SharedState:
-    """A record of the variables that the processes of a protocol could share."""
+    """A record of the variables that the processes of a protocol could share.
+
+    Attributes:
+        samples_left: how often the engine should still call `sample`.
+    """
 
     def __init__(self, protocol: type) -> None:
         self._protocol = protocol
@@ -51,11 +60,13 @@ class SharedState:
         self._packages -= {"rayrdma", *sys.stdlib_module_names} - {"__main__"}
         self._watched: list[_Watched] = []
         self._size = 0
+        self._memos = Memos(self._is_own)
         self._pending: deque[tuple[str, Any]] = deque((base.__name__, base) for base in protocol.__mro__)
         self._names: dict[int, tuple[str, dict[str, Any], set[str]]] = {}  # the globals that code names, by module
         self._container_names: list[str] = []
         self._containers: list[Any] = []
         self.is_guarding = False
+        self.samples_left = 0
         seen = {}
         while self._pending:
             name, value = self._pending.popleft()
@@ -65,7 +76,8 @@ class SharedState:
         for label, namespace, names in self._names.values():
             self._watch_namespace(label, namespace, namespace.__setitem__, namespace.__delitem__, [*names])
         containers = _Containers(self._container_names, self._containers)
-        self._watched.append(_Watched(containers.is_unchanged, containers.undo))
+        if self._containers:
+            self._watched.append(_Watched(containers.is_unchanged, containers.undo))
         self._size += len(containers.items)
 
     @property
@@ -75,19 +87,29 @@ class SharedState:
 
     @contextmanager
     def guard(self) -> Iterator[None]:
-        """Raise SharesState if the block changes a variable. That replaces its own error, which may be a result."""
-        was_guarding, self.is_guarding = self.is_guarding, True
-        is_due = not was_guarding or self._size <= MAX_ITEMS_PER_INNER_CHECK
-        try:
+        """Raise SharesState if the block changes a variable. That replaces its own error, which may be a result.
+
+        A guard within another does nothing, so a search pays once for a batch of runs.
+        """
+        if self.is_guarding or not self._watched:
             yield
+            return
+        self.is_guarding = True
+        self.samples_left = min(MAX_SAMPLES, MAX_SAMPLED_ITEMS // max(1, self._size))
+        try:
+            try:
+                yield
+            finally:
+                self.is_guarding, self.samples_left = False, 0
         except Exception:
-            if is_due:
-                self._check()
-            raise
-        finally:
-            self.is_guarding = was_guarding
-        if is_due:
             self._check()
+            raise
+        self._check()
+
+    def sample(self) -> None:
+        """Raise SharesState if a variable has changed. Call this between two events, while `samples_left` lasts."""
+        self.samples_left -= 1
+        self._check()
 
     def _check(self) -> None:
         # Undo the changes. Otherwise the next run could write the same values again, and seem to change nothing.
@@ -117,10 +139,10 @@ class SharedState:
                 self._visit_attributes(value, f"the class attribute {value.__name__}.{{}}")
         elif isinstance(value, ModuleType):
             return  # `_visit_function` knows which of its variables are used
+        elif hasattr(type(value), "cache_info"):
+            self._visit_cache(value)
         elif isinstance(value, dict | list | set | deque):
-            self._container_names.append(name)
-            self._containers.append(value)
-            self._add(name, *_items_of(value))
+            self._visit_container(name, value)
         elif isinstance(value, tuple | frozenset):
             self._add(name, *value)
         elif isinstance(value, msgspec.Struct):
@@ -131,10 +153,59 @@ class SharedState:
                 before = read()
                 self._size += len(before) // 256  # bytes are compared much faster than objects
                 self._watched.append(_Watched(lambda: read() == before, lambda: name))
+        elif type(value).__module__.startswith("rayrdma."):
+            return
         elif self._is_own(type(value).__module__) or is_dataclass(value) or isinstance(value, SimpleNamespace):
-            self._add(name, type(value))
-            if hasattr(value, "__dict__") and not type(value).__module__.startswith("rayrdma."):
-                self._visit_attributes(value, name.replace("{", "{{").replace("}", "}}"))
+            self._visit_instance(name, value)
+        elif isinstance(value, Collection):
+            # A library's object may also fill its caches when it is read, so watch only what it holds now.
+            attributes = getattr(value, "__dict__", {})
+            self._add(name, *(attributes[each] for each in attributes if "cache" not in each))
+
+    def _visit_container(self, name: str, container: Any) -> None:
+        hint = " (a defaultdict also grows when it is read)" if isinstance(container, defaultdict) else ""
+        self._container_names.append(name + hint)
+        self._containers.append(container)
+        self._add(name, *_items_of(container))
+
+    def _visit_instance(self, name: str, instance: Any) -> None:
+        self._add(name, kind := type(instance))
+        for slot in (each for base in kind.__mro__ for each in vars(base).values()):
+            if isinstance(slot, MemberDescriptorType) and not _is_special(slot.__name__):
+                self._visit_place(
+                    name, partial(getattr, instance, slot.__name__, _MISSING), partial(slot.__set__, instance)
+                )
+        if (namespace := getattr(instance, "__dict__", None)) is None:
+            return
+
+        def is_memo(attribute: str) -> bool:
+            memo = getattr(kind, attribute, None)
+            if not isinstance(memo, cached_property) or attribute not in namespace:
+                return False
+            return self.is_guarding or not self._memos.is_changed(namespace[attribute], partial(memo.func, instance))
+
+        label = name.replace("{", "{{").replace("}", "}}") + " (its attribute {})"
+        self._watch_namespace(label, namespace, namespace.__setitem__, namespace.__delitem__, None, is_memo)
+        self._add(name, *(namespace[each] for each in namespace if not _is_special(each)))
+
+    def _visit_cache(self, function: Any) -> None:
+        self._add(function.__name__, function.__wrapped__)
+        if not self._is_own(function.__module__):
+            return
+        uses = [function.cache_info()]
+
+        def undo() -> str | None:
+            for arguments, named in cached_calls(function):
+                compute = partial(function.__wrapped__, *arguments, **named)
+                is_of_one_process = any(isinstance(each, self._protocol) for each in arguments)
+                if not is_of_one_process and self._memos.is_changed(function(*arguments, **named), compute):
+                    function.cache_clear()
+                    return f"the cached result of {function.__qualname__}"
+            uses[0] = function.cache_info()
+            return None
+
+        # Computing the results again may be slow, so that is left to the end.
+        self._watched.append(_Watched(lambda: self.is_guarding or function.cache_info() == uses[0], undo))
 
     def _add(self, name: str, *values: Any) -> None:
         self._pending.extend((name, value) for value in values if type(value) not in _ATOMS)
@@ -147,24 +218,27 @@ class SharedState:
         defaults = *(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()
         self._add(f"a default argument of {function.__qualname__}", *defaults)
         for variable, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
-            self._visit_cell(f"the variable {variable}", cell)
-        names = {*_names_in(code)}
+            with suppress(ValueError):  # the variable has no value
+                read, assign = partial(getattr, cell, "cell_contents"), partial(setattr, cell, "cell_contents")
+                self._visit_place(f"the variable {variable}", read, assign)
+        self._visit_container(f"an attribute of the function {function.__qualname__}", vars(function))
+        names = {name for each in _code_in(code) for name in each.co_names}
         modules = [each for each in map(function.__globals__.get, names) if isinstance(each, ModuleType)]
+        modules += _own_imports(code)
         for namespace in function.__globals__, *(vars(each) for each in modules if self._is_own(each.__name__)):
             self._names.setdefault(id(namespace), ("the global {}", namespace, set()))[2].update(names)
             for name in sorted(names & namespace.keys()):
                 self._add(f"the global {name}", namespace[name])
 
-    def _visit_cell(self, name: str, cell: CellType) -> None:
-        with suppress(ValueError):  # the variable has no value
-            before = cell.cell_contents
+    def _visit_place(self, name: str, read: Callable[[], Any], assign: Callable[[Any], None]) -> None:
+        before = read()
 
-            def undo() -> str:
-                cell.cell_contents = before
-                return name
+        def undo() -> str:
+            assign(before)
+            return name
 
-            self._watched.append(_Watched(lambda: cell.cell_contents is before, undo))
-            self._add(name, before)
+        self._watched.append(_Watched(lambda: read() is before, undo))
+        self._add(name, before)
 
     def _visit_attributes(self, owner: Any, label: str) -> None:
         self._watch_namespace(label, vars(owner), partial(setattr, owner), partial(delattr, owner), None)
@@ -180,8 +254,9 @@ class SharedState:
         assign: Callable[[str, Any], None],
         delete: Callable[[str], None],
         names: list[str] | None,
+        is_memo: Callable[[str], bool] = lambda name: False,
     ) -> None:
-        """Watch which objects the given names, or else all names, are bound to."""
+        """Watch which objects the given names, or else all names, are bound to. A new memo is no change."""
         before = dict(namespace)
 
         def values() -> list[Any]:
@@ -190,6 +265,8 @@ class SharedState:
         def undo() -> str | None:
             watched = sorted(name for name in names or {*before, *namespace} if not _is_special(name))
             changed = [name for name in watched if namespace.get(name, _MISSING) is not before.get(name, _MISSING)]
+            memos = {name for name in changed if name not in before and is_memo(name)}
+            changed = [name for name in changed if name not in memos]
             for name in changed:
                 assign(name, before[name]) if name in before else delete(name)
             return label.format(changed[0]) if changed else None
@@ -251,11 +328,21 @@ def _is_special(name: str) -> bool:
     return name.startswith("__") and name.endswith("__")
 
 
-def _names_in(code: CodeType) -> Iterator[str]:
-    yield from code.co_names
+def _code_in(code: CodeType) -> Iterator[CodeType]:
+    yield code
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
-            yield from _names_in(constant)
+            yield from _code_in(constant)
+
+
+def _own_imports(code: CodeType) -> Iterator[ModuleType]:
+    """Yield the user's modules that a function imports when it runs. Importing them now records them unchanged."""
+    for instruction in chain.from_iterable(map(dis.get_instructions, _code_in(code))):
+        if instruction.opname == "IMPORT_NAME":
+            with suppress(Exception):  # the run reports this, if it gets that far
+                package = find_spec(instruction.argval.partition(".")[0])
+                if package is not None and package.has_location and not is_library_file(str(package.origin)):
+                    yield import_module(instruction.argval)
 
 
 @lru_cache(maxsize=16)

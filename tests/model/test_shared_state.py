@@ -1,9 +1,12 @@
 """A protocol whose processes share a Python variable is refused by name."""
 
+import collections
+import dataclasses
 import functools
 import itertools
 import logging
 
+import networkx
 import numpy as np
 import pytest
 
@@ -37,6 +40,37 @@ def lookup(value):
     return TABLE.get(value)
 
 
+@dataclasses.dataclass(slots=True)
+class Slotted:
+    heard: dict
+    total: int = 0
+
+
+@dataclasses.dataclass(frozen=True)
+class Config:
+    @functools.cached_property
+    def quorum(self):
+        return 2
+
+    @functools.cached_property
+    def members(self):
+        return [0, 1, 2]
+
+
+@functools.lru_cache(maxsize=8, typed=True)
+def registry(name, *, size=0):
+    return {}
+
+
+SLOTTED, CONFIG, WRAPPED, GRAPH, PENDING = Slotted({}), Config(), collections.UserDict(), networkx.path_graph(3), []
+
+
+def import_and_change(value):
+    from tests.model.hand import HandProcess
+
+    HandProcess.marked = value
+
+
 class Base(Protocol):
     name = "mine"
     needs_memories = elects = False
@@ -60,6 +94,13 @@ SHARING = {
     "the global SEEN": lambda self, value: SEEN["inner"].append(value),
     "the global TOTAL": lambda self, value: count_globally(),
     "a default argument of remember": lambda self, value: remember(value),
+    "the global SLOTTED": lambda self, value: SLOTTED.heard.update({0: value}),
+    "the global WRAPPED": lambda self, value: WRAPPED.update({0: value}),
+    "the global GRAPH": lambda self, value: GRAPH.add_edge(0, 2),
+    r"the global CONFIG \(its attribute members\)": lambda self, value: CONFIG.members.append(3),
+    "the cached result of registry": lambda self, value: registry("a", size=1).setdefault(0, value),
+    "an attribute of the function remember": lambda self, value: vars(remember).update(last=value),
+    "the class attribute HandProcess.marked": lambda self, value: import_and_change(value),
 }
 
 
@@ -84,6 +125,19 @@ def test_a_search_notices_a_change_of_a_large_table_and_restores_it():
     assert {number: [number] for number in range(1000)} == LARGE
 
 
+def test_a_change_that_a_process_undoes_later_is_refused():
+    class Tidy(Base):
+        async def propose(self, value):
+            PENDING.append(value)
+            await self.process.sleep(1)
+            PENDING.remove(value)
+            self.process.decide("v0")
+
+    for start in (Experiment(Tidy).run, functools.partial(explore, Tidy, 5)):
+        with pytest.raises(ProtocolError, match="changes the global PENDING"):
+            start()
+
+
 def test_a_variable_of_an_enclosing_function_is_refused():
     heard = []
 
@@ -99,7 +153,7 @@ def test_constants_caches_and_loggers_are_allowed_and_may_change_between_runs():
     class Mine(Base):
         def act(self, value):
             self.heard = {value: lookup(value), "copy": TABLE["v0"][:]}
-            LOG.debug("proposes %s", value)
+            LOG.debug("proposes %s", (CONFIG.quorum, CONFIG.members, registry("b"), GRAPH.degree[0], GRAPH.nodes))
 
     assert Experiment(Mine).run().verdict == "decided"
     TABLE["v0"].append(3)

@@ -192,7 +192,15 @@ class ProcessGroup:
         processes = {id: self._create_process(id, instance, epoch_ns, router) for id in alive}
         # An earlier round leaves a restart that is not due yet to a later one.
         awaits_restarts_s = self._timeout_s if instance >= self._scenario.rounds else 0.0
-        self._scheduler = Scheduler(processes, self._agenda, router, self.connections, self._faults, awaits_restarts_s)
+        self._scheduler = Scheduler(
+            processes,
+            self._agenda,
+            router,
+            self.connections,
+            self._faults,
+            shared_state_of(protocol),
+            awaits_restarts_s,
+        )
         self._instance = instance
         return self._scheduler
 

@@ -14,6 +14,7 @@ from rayrdma.actors.laboratory.host.hosted_process import HostedProcess
 from rayrdma.actors.laboratory.host.probe import ProbeRun
 from rayrdma.actors.laboratory.host.router import Router
 from rayrdma.actors.laboratory.reports import Progress
+from rayrdma.model.shared_state import SharedState
 
 FLUSH_INTERVAL_S = 0.002
 """How long outgoing messages and operations wait for those of further turns."""
@@ -46,11 +47,13 @@ class Scheduler:
         router: Router,
         connections: HostConnections,
         faults: HostFaults,
+        shared_state: SharedState,
         awaits_restarts_s: float,
     ) -> None:
         self.processes = processes
         self.router = router
         self.turns = 0
+        self._shared_state = shared_state
         self.current: int | None = None
         self.unfinished = {id for id, process in processes.items() if process.instead is None}
         self.last_active_s = 0.0
@@ -150,6 +153,8 @@ class Scheduler:
                 self._run_protocol(id, process)
             finally:
                 self.current = None
+            if self._shared_state.samples_left:
+                self._shared_state.sample()
         self._record_state(id, process)
 
     def _run_protocol(self, id: int, process: HostedProcess) -> None:

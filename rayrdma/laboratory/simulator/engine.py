@@ -20,7 +20,6 @@ from rayrdma.laboratory.faults.plan import Fault, Restart
 from rayrdma.laboratory.inputs.event_limit import EVENT_LIMIT
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.errors import UsageError
-from rayrdma.model.shared_state import shared_state_of
 
 from .kernel import Kernel
 from .run import fault_had_effect, observe, round_is_over
@@ -144,11 +143,10 @@ def simulate(
             schedule = PartitionedSchedule(schedule, network, world.time)
         recorder = Recorder(schedule)
         stepped = recorded is not None and recorded[round].order is not None
-        shared_state = shared_state_of(scenario.protocol)  # recorded before the protocol's constructor runs
         kernel = create_kernel(Stepper if stepped else Kernel, scenario, recorder, round, world)
         kernel.holds_restarts = has_restarts(scenario) if recorded is None else recorded[round].holds_restarts
         on_start()
-        with shared_state.guard(), Watchdog(), closing(kernel):
+        with kernel.shared_state.guard(), Watchdog(), closing(kernel):
             if recorded is not None and isinstance(kernel, Stepper):
                 choices = recorded[round]
                 kernel.run_with_chooser(ReplayChoices(choices.order or ()), choices.events)

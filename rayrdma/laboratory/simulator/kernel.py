@@ -40,6 +40,7 @@ from rayrdma.model.operations import (
 from rayrdma.model.outcomes import NAK
 from rayrdma.model.protocol import Protocol, create_protocol
 from rayrdma.model.regions import Record, Region, Value
+from rayrdma.model.shared_state import shared_state_of
 from rayrdma.model.tasks import Task
 from rayrdma.model.trace import Decided, Delivered, Issued, Responded, Restarted, Sent, TookEffect
 from rayrdma.model.waits import Change, Sleep, Watch
@@ -49,6 +50,9 @@ from .omega import SimulatedOmega
 from .process import ByzantineProcess, Engine, SimulatedProcess
 from .schedule import LOST, Schedule
 from .world import DELIVERY, EFFECT, FAULT, World
+
+MIN_EVENTS_AFTER_FINISH = 100
+"""Processes that answer each other for ever get this many events after all have finished, and as many as before."""
 
 
 class Kernel(Engine):
@@ -103,6 +107,7 @@ class Kernel(Engine):
         self._delay, self._response_delay = schedule.delay, schedule.answer
         # Bind these methods once, for speed: three in four events use one of them.
         self._on_effect, self._on_response, self._on_delivery = self._effect, self._response, self._delivery
+        self._in_flight = self._on_effect, self._part, self._on_response, self._on_delivery, self._changed
         self.layout = list(regions if regions is not None else protocol.regions(n))
         named = {region.name: region for region in self.layout}
         self.graph = graph
@@ -118,6 +123,7 @@ class Kernel(Engine):
         for process in self.processes:
             process.boundary = ByzantineBoundary(protocol.messages, self._copies) if process.byzantine else boundary
             process.steps_locally = protocol.steps_locally and graph is not None
+        self.shared_state = shared_state_of(protocol)  # recorded before the protocol's constructor runs
         self._protocols = [create_protocol(protocol, process) for process in self.processes]
         self._started: dict[int, Task[Any]] = {}
         self._last_awaited = 0
@@ -132,14 +138,22 @@ class Kernel(Engine):
         """Start every live process, and handle events until none is left or ``event_limit`` is reached.
 
         Args:
-            until_finished: whether to stop as soon as every live, correct process has finished.
+            until_finished: whether to stop once every live, correct process has finished. What is then in flight
+                still arrives, because it may make a process decide again, but no timer is waited for.
         Raises:
             ProtocolError: the protocol broke a rule of the model.
         """
         self._begin()
         heap = self._heap
         events = 0
-        while heap and events < event_limit and not (until_finished and self.all_finished()):
+        shared_state = self.shared_state
+        while heap and events < event_limit:
+            if until_finished and self.all_finished():
+                event_limit = min(event_limit, 2 * events + MIN_EVENTS_AFTER_FINISH)
+                if not any(entry[2] in self._in_flight for entry in heap):
+                    break
+            if shared_state.samples_left:
+                shared_state.sample()
             key, _, handler, argument = heappop(heap)
             self.now = key >> 2
             handler(argument)

@@ -61,13 +61,15 @@ class Stepper(Kernel):
         """
         self.choices, self.numbers, self.event_limit = [], [], event_limit
         choices, numbers = self.choices, self.numbers
-        pending = self._heap
+        pending, shared_state = self._heap, self.shared_state
         last = latest = 0
         sorted_until = -1
         try:
             self._begin()
             now = self.now
             while pending and len(numbers) < self.event_limit:
+                if shared_state.samples_left:
+                    shared_state.sample()
                 if choose is choose_first:  # fast path: popping the heap needs no sorting
                     key, number, handler, argument = heappop(pending)
                 else:

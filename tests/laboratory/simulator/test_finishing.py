@@ -94,6 +94,22 @@ def test_a_round_that_goes_on_ends_at_the_last_decision_and_replays(tmp_path):
     assert (again.verdict, again.costs) == ("decided", result.costs)
 
 
+class ChangesItsMind(Plain):
+    goes_on = True
+
+    async def propose(self, value):
+        if self.process.id:
+            self.settled = True
+            await self.process.receive(Word)
+        else:
+            self.process.broadcast(Word())
+        self.process.decide(value)
+
+
+def test_what_is_in_flight_when_all_have_finished_still_arrives():
+    assert Experiment(ChangesItsMind).run().verdict == "violated"
+
+
 class Incarnations(Plain):
     recovers = True
     problem = ()

@@ -35,7 +35,7 @@ from rayrdma.laboratory.simulator.watchdog import Watchdog
 from rayrdma.model.consensus import CONSENSUS
 from rayrdma.model.errors import ProtocolError, RayrdmaError, ValueTooLarge
 from rayrdma.model.protocol import Protocol, tolerated_failures
-from rayrdma.model.shared_state import SharesState, shared_state_of
+from rayrdma.model.shared_state import SharesState
 from rayrdma.model.trace import Event, encode_trace
 
 MAX_CASE_EVENTS = 20_000
@@ -108,25 +108,26 @@ class Case:
             short: whether the run may stop as soon as every correct process has decided.
         """
         schedule = by or ScriptedOmega(self.leaderships, self.stabilises)
-        shared_state = shared_state_of(self.scenario.protocol)  # recorded before the protocol's constructor runs
         stepper = create_kernel(_ShortRunStepper if short else Stepper, self.scenario, schedule, trace=trace)
         if isinstance(choose, TraceAwareChooser):
             choose.trace = stepper.trace if stepper.trace is not None else ()
         observation, goals, misfit, failure = None, set[str](), None, None
         unchecked: dict[str, str] = {}
         try:
-            with shared_state.guard(), Watchdog(), closing(stepper):
+            with stepper.shared_state.guard(), Watchdog(), closing(stepper):
                 stepper.run_with_chooser(choose, self.events)
                 observation = observe(stepper)
                 goals = goals_met(observation)
                 checked = run_checks(observation, model=self.scenario.seed % SEEDS_PER_MODEL_CHECK == 0)
                 wrong = self._find_violations(stepper, observation, checked)
                 unchecked = {name_of(each.check): each.not_run for each in checked if each.is_required and each.not_run}
+        except SharesState:  # the guard has undone the change, so a second run might not meet it
+            raise
         except BehaviourMisfit as error:
             wrong, misfit = [], error
         except (ProtocolError, ValueTooLarge) as error:
             is_own_check = isinstance(error, CheckFailed) and declared_checks(self.scenario.protocol)
-            if is_own_check or isinstance(error, BehaviourFailed | SharesState):
+            if is_own_check or isinstance(error, BehaviourFailed):
                 failure = error
             observation, wrong = None, [Violation(PROTOCOL_ERROR_CHECK, str(error))]
         ended = observation is not None and (round_is_over(stepper) or (short and stepper.all_finished()))
