@@ -27,6 +27,10 @@ class FaultInjector:
         self._participants = participants
         self._faults = [fault for fault in faults if not isinstance(fault, Byzantine)]
         self._byzantine = {fault.process for fault in faults if isinstance(fault, Byzantine)}
+        dead = {fault.process for fault in faults if isinstance(fault, Crash) and fault.at == 0}
+        self._never_started: list[Fault] = [
+            each for each in faults if isinstance(each, Byzantine) and each.process in dead
+        ]
         # The faults that are in effect, with their times. Every host applies a partition as soon as it is due.
         self._confirmed: dict[Fault, float] = {fault: fault.at for fault in faults if isinstance(fault, Partition)}
         self._struck: set[Fault] = set()
@@ -83,7 +87,7 @@ class FaultInjector:
     def never_struck(self) -> list[Fault]:
         """Return the planned faults that had not struck when the last round ended."""
         counted = self._participants.crashed_by_count
-        return [
+        return self._never_started + [
             fault
             for fault in self._faults
             if fault not in self._struck

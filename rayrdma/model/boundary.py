@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import gc
 from collections.abc import Callable, Sequence
-from functools import cache, reduce
+from dataclasses import is_dataclass
+from functools import cache, lru_cache, reduce
 from operator import or_
 from typing import Any
 
 import msgspec
+import msgspec.inspect
 
 from .errors import ProtocolError, ValueTooLarge
 from .operations import COMPARE_AND_SWAP, WRITE, WRITE_RANGE, Operation, map_stored_values
@@ -143,6 +145,7 @@ class Boundary:
         arrived = self._arrived if is_known else decode(data)
         is_equal = self._check_unchanged(value, arrived)
         try:
+            hash(value)  # a set, for example, arrives equal as a frozenset
             hash(arrived)
         except TypeError:
             is_equal = False
@@ -218,6 +221,22 @@ def message_decoder(messages: tuple[type[Record], ...]) -> Decode:
     """Return the function that decodes a message of one of these types."""
     # The key is not the protocol's class: each incarnation of a replica has its own, which the cache would keep alive.
     return msgspec.msgpack.Decoder(reduce(or_, messages)).decode if messages else _decode_nothing
+
+
+@lru_cache(maxsize=64)
+def check_declared_types(*types: Any) -> None:
+    """Raise ProtocolError if a type has a part that is hashable but can change. The engines would share it."""
+    parts: list[Any] = [*msgspec.inspect.multi_type_info(types)]
+    seen = set()
+    for part in parts:  # this search extends the list
+        if isinstance(part, msgspec.inspect.DataclassType) and is_dataclass(kind := part.cls):
+            options = kind.__dataclass_params__  # type: ignore[attr-defined]
+            if options.eq and not options.frozen and kind.__hash__ is not None:
+                raise ProtocolError(f"{part.cls.__name__} is hashable but can change; declare it with frozen=True")
+        if id(part) not in seen:
+            seen.add(id(part))
+            inner = msgspec.structs.astuple(part) if isinstance(part, msgspec.Struct) else part
+            parts += (each for each in inner if isinstance(each, msgspec.inspect.Type | msgspec.inspect.Field | tuple))
 
 
 def _decode_nothing(data: bytes) -> Any:

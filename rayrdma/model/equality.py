@@ -9,22 +9,29 @@ from __future__ import annotations
 from collections.abc import Hashable
 from dataclasses import fields, is_dataclass
 from enum import Enum
-from numbers import Integral, Real
 from typing import Any
 
 import msgspec
 
 from .regions import ENCODE
+from .trace import is_numpy_number
 
 
 def same_value(one: Any, other: Any) -> bool:
     """Return whether two values are the same."""
     try:
-        if one is other or ENCODE(one) == ENCODE(other):  # the usual case, and much faster for a large value
+        if one is other or (ENCODE(one) == ENCODE(other) and one == other):  # usual, and faster for a large value
             return True
     except (TypeError, OverflowError):
         pass
     return value_key(one) == value_key(other)
+
+
+def swap_matches(held: Any, expected: Any) -> bool:
+    """Return whether a compare-and-swap succeeds. A real memory compares bytes first, so a NaN matches another."""
+    if held == expected:
+        return True
+    return held is not None and type(held) is type(expected) and ENCODE(held) == ENCODE(expected)
 
 
 def value_key(value: Any) -> Hashable:
@@ -34,12 +41,14 @@ def value_key(value: Any) -> Hashable:
             return value
         case bool():
             return bool, value
+        case _ if is_numpy_number(value):
+            return value_key(value.item())
         case Enum():
             return value_key(value.value)
-        case Integral():
-            return int, int(value)
-        case Real():
-            return float, repr(float(value) + 0.0)  # the sum turns -0.0 into 0.0
+        case int():
+            return int, value
+        case float():
+            return float, repr(value + 0.0)  # the sum turns -0.0 into 0.0
         case bytes() | bytearray() | memoryview():
             return bytes(value)
         case list() | tuple():

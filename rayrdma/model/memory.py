@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
+from .equality import swap_matches
 from .operations import CHANGE_PERMISSION, READ, READ_RANGE, READ_REGION, WRITE, WRITE_RANGE, Kind
 from .outcomes import ACK, NAK
 from .permissions import Permission
@@ -71,7 +72,7 @@ class Memory:
             return NAK
         expected, new = argument
         old = state.registers[register]
-        if old == expected:
+        if swap_matches(old, expected):
             state.registers[register] = new
         return old
 

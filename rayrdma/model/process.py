@@ -300,6 +300,8 @@ class Process(WaitContext):
             quorum: how many processes the caller needs to hear from in total.
             lacking: a function that describes what is missing, such as "represented 4 of 8, needs > 4".
         """
+        if sender is not None and type(sender) is not int:
+            sender = self._integer(sender, "a sender")
         receive = Receive(self, types, sender, quorum, lacking)
         if self._inbox and (arrival := self._take_oldest(types, sender)) is not None:
             _, origin, message, depth = arrival
@@ -430,7 +432,8 @@ class Process(WaitContext):
             )
         if self.boundary is not None:
             value = self.boundary.recorded(self.id, "decision", value)
-            slot = slot if type(slot) is int else self._integer(slot, "a slot")
+            if slot and (slot := self._integer(slot, "a slot")) < 0:
+                raise ProtocolError(f"p{self.id} decides in slot {slot}; count slots from 1 ({caller_location()})")
         self.decided = True
         self.slot = slot
         self.decision = value

@@ -1,5 +1,6 @@
 """What crosses between simulated processes. The differential test shows that Ray carries the same."""
 
+import dataclasses
 import functools
 
 import numpy as np
@@ -66,6 +67,8 @@ REFUSED = {
     "passes 0.0 as a register": lambda process: process.read(0, "slot", 0.0),
     "addresses process 2, but the run has p0 to p1": lambda process: process.send(2, Slot(1)),
     "addresses memory -1, but the run has m0 to m0": lambda process: process.read(-1, "slot", 0),
+    "passes 'p0' as a sender": lambda process: process.receive(Slot, sender="p0"),
+    "decides in slot -1": lambda process: process.decide("a", slot=-1),
     "sleeps for nan": lambda process: process.sleep(float("nan")),
 }
 
@@ -127,6 +130,45 @@ async def change_what_was_stored(process):
 def test_nobody_holds_the_list_in_a_register():
     assert run(change_what_was_stored).verdict == "decided"
     assert explore(protocol_of(change_what_was_stored), 50, processes=2, memories=1, faults=[]).verdict == "done"
+
+
+class Members(Record):
+    members: frozenset[int]
+
+
+def test_a_message_that_is_changed_and_sent_again_arrives_changed():
+    async def act(process):
+        message = Members({0})
+        process.send(0, message)
+        message.members.add(1)
+        process.send(0, message)
+        return [sorted((await process.receive(Members))[1].members) for _ in range(2)]
+
+    mine = type("Mine", (protocol_of(act),), {"messages": (Members,)})
+    assert Experiment(mine, scaling=ScalingConfig(1, 1)).run().decisions == {"p0": [[0], [0, 1]]}
+
+
+@dataclasses.dataclass(unsafe_hash=True)
+class Box:
+    count: int
+
+
+class Boxes(Record):
+    boxes: tuple[Box | None, ...]
+
+
+def test_a_type_that_is_hashable_but_can_change_is_refused():
+    with pytest.raises(ProtocolError, match="Box is hashable but can change; declare it with frozen=True"):
+        Experiment(type("Mine", (protocol_of(None),), {"messages": (Boxes,)})).run()
+
+
+def test_a_swap_expects_the_nan_that_it_has_read():
+    async def act(process):
+        await process.write(0, "any", 0, float("nan"))
+        await process.compare_and_swap(0, "any", 0, float("nan"), 1.0)
+        return await process.read(0, "any", 0)
+
+    assert run(act, 1).decisions == {"p0": 1.0}
 
 
 def test_none_empties_a_register_of_any_type():

@@ -25,6 +25,8 @@ class Pair(Record):
         (np.int64(1), 1, True),
         (float("nan"), float("nan"), True),
         (0.0, -0.0, True),
+        ([np.True_], [True], True),
+        ({1}, [1], False),
         (1, 1.0, False),
         (1, True, False),
         ("a", b"a", False),

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from rayrdma.model.equality import swap_matches
 from rayrdma.model.graph import Graph
 from rayrdma.model.operations import (
     CHANGE_PERMISSION,
@@ -124,7 +125,7 @@ def _replay(observation: Observation) -> Iterator[Effect]:
             if may_read and may_write:
                 expected, new = event.argument
                 response = registers.get((memory, name, event.register))
-                if response == expected:
+                if swap_matches(response, expected):
                     registers[memory, name, event.register] = new
         elif may_read and kind is READ:
             response = registers.get((memory, name, event.register))

@@ -73,7 +73,7 @@ def _with_parameters(protocol: type[Protocol], parameters: Sequence[str]) -> typ
         try:
             values[name] = text if isinstance(default, str) else msgspec.json.decode(text, type=type(default))
         except ValueError as error:
-            example = msgspec.json.encode(default).decode()
+            example = "true or false" if isinstance(default, bool) else msgspec.json.encode(default).decode()
             raise UsageError(f"{parameter!r} has an invalid value; use the form {name}={example}") from error
     if not values:
         return protocol

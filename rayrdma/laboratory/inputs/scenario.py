@@ -13,6 +13,7 @@ from rayrdma.laboratory.faults.byzantine import check_behaviour_fits
 from rayrdma.laboratory.faults.plan import Byzantine, CrashSet, Fault, MachineCrash, check_faults
 from rayrdma.laboratory.inputs.event_limit import default_event_limit
 from rayrdma.laboratory.log_harness.replicated_log import ReplicatedLog
+from rayrdma.model.boundary import check_declared_types
 from rayrdma.model.errors import UsageError
 from rayrdma.model.graph import Graph
 from rayrdma.model.protocol import Protocol, regions_of
@@ -116,7 +117,7 @@ class Scenario:
         check_faults(self.faults, self.n, self.memories)
         for behaviour in self.byzantine().values():
             check_behaviour_fits(behaviour, self.protocol)
-        self.regions()
+        check_declared_types(*self.protocol.messages, *{region.of: None for region in self.regions()})
 
     @property
     def n(self) -> int:
