@@ -81,8 +81,8 @@ def _wrong_search(case, reference, simulated):
 def _explored_verdict(case, reference):
     """Return what the explorer makes of the very scenario of the run, under a random schedule."""
     scenario = _experiment(case, reference, "sim").scenario()
-    course = ExploredCase(scenario, events=MAX_EVENTS).run(RandomWalk(str(case.seed)))
-    if course.observation is None:
+    course = _attempt(lambda: ExploredCase(scenario, events=MAX_EVENTS).run(RandomWalk(str(case.seed))))
+    if isinstance(course, Failed) or course.observation is None:
         return "error"
     if any(violation.check != "termination" for violation in course.wrong):
         return "violated"
