@@ -16,7 +16,7 @@ from rayrdma.laboratory.checks.ending import ends_when_finished
 from rayrdma.laboratory.checks.observation import Observation
 from rayrdma.laboratory.checks.registry import has_invariants
 from rayrdma.laboratory.faults.network import Network
-from rayrdma.laboratory.faults.plan import Fault, Restart
+from rayrdma.laboratory.faults.plan import Fault, Pause
 from rayrdma.laboratory.inputs.event_limit import EVENT_LIMIT
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.errors import UsageError
@@ -40,8 +40,7 @@ class Choices(msgspec.Struct, frozen=True, omit_defaults=True):
         order: if a chooser picked the events one by one, the position that it picked each time; all delays are then 1.
             None if the delays decided the order.
         events: the maximum number of events in the round.
-        holds_restarts: whether a restart during a pause takes effect at its end. Files up to 0.5.0 lack this field,
-            and skip such a restart.
+        holds_starts: whether a pause also holds back the first step and a restart. Files up to 0.5.0 lack this field.
     """
 
     delays: list[int]
@@ -50,7 +49,7 @@ class Choices(msgspec.Struct, frozen=True, omit_defaults=True):
     detection: int
     order: list[int] | None = None
     events: int = EVENT_LIMIT
-    holds_restarts: bool = False
+    holds_starts: bool = False
 
     def schedule(self) -> Schedule:
         if self.order is not None:
@@ -76,9 +75,9 @@ class SimulatedRound(msgspec.Struct, frozen=True):
     never_struck: list[Fault]
 
 
-def has_restarts(scenario: Scenario) -> bool:
-    """Return whether a scenario has restarts, so that its recording must say how they combine with pauses."""
-    return any(isinstance(fault, Restart) for fault in scenario.faults)
+def has_pauses(scenario: Scenario) -> bool:
+    """Return whether a scenario has pauses, so that its recording must say what they hold back."""
+    return any(isinstance(fault, Pause) for fault in scenario.faults)
 
 
 def make_schedule(scenario: Scenario, round: int) -> Schedule:
@@ -144,7 +143,7 @@ def simulate(
         recorder = Recorder(schedule)
         stepped = recorded is not None and recorded[round].order is not None
         kernel = create_kernel(Stepper if stepped else Kernel, scenario, recorder, round, world)
-        kernel.holds_restarts = has_restarts(scenario) if recorded is None else recorded[round].holds_restarts
+        kernel.holds_starts = has_pauses(scenario) if recorded is None else recorded[round].holds_starts
         on_start()
         with kernel.shared_state.guard(), Watchdog(), closing(kernel):
             if recorded is not None and isinstance(kernel, Stepper):
@@ -157,7 +156,7 @@ def simulate(
                     limit = kernel.events
                 leaderships = list(recorder.leaderships())
                 omega = leaderships, recorder.stabilises, recorder.detection
-                choices = Choices(recorder.delays, *omega, events=limit, holds_restarts=kernel.holds_restarts)
+                choices = Choices(recorder.delays, *omega, events=limit, holds_starts=kernel.holds_starts)
             observation: Observation = observe(kernel)
             missing = [fault for fault in missing if not fault_had_effect(fault, kernel)]
             is_over = round_is_over(kernel)

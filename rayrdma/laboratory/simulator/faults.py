@@ -41,6 +41,7 @@ class FaultInjector:
         self._world = timeline.world
         self._omega = omega
         self._processes = processes
+        self._due_pauses: list[Pause] = []
         self._ended_pauses: list[Pause] = []
         self._memories: list[tuple[After, Crash]] = []
         self._losses = {(fault.process, fault.memory): fault for fault in faults if isinstance(fault, LostCompletion)}
@@ -61,7 +62,14 @@ class FaultInjector:
     def _plan_pause(self, fault: Pause) -> None:
         if fault.until > self._timeline.now:
             self._timeline.at(math.ceil(fault.at), FAULT, self.pause, fault)
+            if fault.at <= self._timeline.now:
+                self._due_pauses.append(fault)
             self._timeline.at(math.ceil(fault.until), FAULT, self.resume, fault)
+
+    def begin_due_pauses(self) -> None:
+        """Pause the processes whose pause has begun by the start of this instance."""
+        for fault in self._due_pauses:
+            self.pause(fault)
 
     def _plan_crash(self, fault: Crash) -> None:
         if fault.process in self._world.dead_processes or fault.memory in self._world.dead_memories:
@@ -107,9 +115,9 @@ class FaultInjector:
         held, process.held = process.held, None
         if self._timeline.trace is not None:
             self._timeline.trace.append(Resumed(self._timeline.now, process.id))
-        restarts, process.held_restarts = process.held_restarts, []
-        for restart, restart_fault in restarts:
-            restart(restart_fault)
+        starts, process.held_starts = process.held_starts, []
+        for handler, argument in starts:
+            handler(argument)
         process._omega_changed()
         process.run_ready()
         for handler, argument in held:

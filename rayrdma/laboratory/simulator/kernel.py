@@ -70,10 +70,11 @@ class Kernel(Engine):
         trace: whether to record a trace of the events.
 
     Attributes:
-        holds_restarts: whether a restart during a pause takes effect at its end. Replay files up to 0.5.0 skip it.
+        holds_starts: whether a pause also holds back the first step and a restart. In replay files up to 0.5.0, the
+            first step precedes the pause, and the restart is skipped.
     """
 
-    holds_restarts = True
+    holds_starts = True
 
     def __init__(
         self,
@@ -164,10 +165,18 @@ class Kernel(Engine):
     def _begin(self) -> None:
         """Schedule Omega's outputs, and start every live process."""
         self._omega.begin()
-        for process, protocol, value in zip(self.processes, self._protocols, self.inputs, strict=True):
-            if not process.crashed:
-                main = self._behaviours[process.id].run(value) if process.byzantine else protocol.propose(value)
-                self._started[process.id] = process.start(main)
+        if self.holds_starts:
+            self._faults.begin_due_pauses()
+        for process in self.processes:
+            if process.held is not None:
+                process.held_starts.append((self._start, process))
+            elif not process.crashed:
+                self._start(process)
+
+    def _start(self, process: SimulatedProcess) -> None:
+        id, value = process.id, self.inputs[process.id]
+        main = self._behaviours[id].run(value) if process.byzantine else self._protocols[id].propose(value)
+        self._started[id] = process.start(main)
 
     def close(self) -> None:
         """Stop the coroutines of processes that are still waiting.
@@ -332,8 +341,8 @@ class Kernel(Engine):
         if process.crashed or process.byzantine:
             return
         if process.held is not None:
-            if self.holds_restarts:
-                process.held_restarts.append((self._restart, fault))
+            if self.holds_starts:
+                process.held_starts.append((self._restart, fault))
             return
         self.world.struck.add(fault)
         self._started[process.id].fence()

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from rayrdma.laboratory.faults.plan import After, Crash, Restart
+from rayrdma.laboratory.faults.plan import After, Crash
 from rayrdma.model.graph import Graph
 from rayrdma.model.operations import Operation
 from rayrdma.model.process import Process
@@ -75,7 +75,7 @@ class SimulatedProcess(Process):
         self.crashed = False
         # The (handler, argument) events that arrived during a pause. None if the process is not paused.
         self.held: deque[tuple[Any, Any]] | None = None
-        self.held_restarts: list[tuple[Any, Restart]] = []  # those that are due, and precede the held events
+        self.held_starts: list[tuple[Any, Any]] = []  # its first step and restarts, which precede the held events
         self.crash_triggers: list[tuple[After, Crash]] = []
         self.omega = 0
         # The current time while a memory change is waking this process, otherwise -1. A real process would poll

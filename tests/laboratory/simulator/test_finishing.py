@@ -127,6 +127,19 @@ def test_a_restart_during_a_pause_takes_effect_at_its_end(tmp_path):
     assert rayrdma.replay(f"{result.folder}/replay.json").decisions == result.decisions
 
 
+class Announces(Plain):
+    async def propose(self, value):
+        if self.process.id == 0:
+            self.process.broadcast(Word())
+        await self.process.receive(Word)
+        self.process.decide("v0")
+
+
+def test_a_pause_at_the_start_precedes_the_first_step():
+    assert Experiment(Announces, faults=[Pause(0, 0, 10)]).run().exit_code == 0
+    assert Experiment(Announces, faults=[Pause(0, 0, 10), Crash(process=0, at=5)]).run().verdict == "blocked"
+
+
 class Slots(Plain):
     problem = ()
     last = 3

@@ -26,7 +26,7 @@ from rayrdma.laboratory.faults.misfit import BehaviourFailed, BehaviourMisfit
 from rayrdma.laboratory.faults.plan import Crash, Fault, LostCompletion
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.laboratory.log_harness.replicated_log import ReplicatedLog
-from rayrdma.laboratory.simulator.engine import Choices, create_kernel, has_restarts
+from rayrdma.laboratory.simulator.engine import Choices, create_kernel, has_pauses
 from rayrdma.laboratory.simulator.process import SimulatedProcess
 from rayrdma.laboratory.simulator.run import fault_had_effect, observe, round_is_over
 from rayrdma.laboratory.simulator.schedule import OmegaOutput, Schedule
@@ -175,7 +175,7 @@ class Case:
             ScriptedOmega.detection,
             order=list(choices),
             events=self.events,
-            holds_restarts=has_restarts(self.scenario),
+            holds_starts=has_pauses(self.scenario),
         )
 
 
