@@ -249,7 +249,9 @@ def _twist(case, rng, culprit, attributes):
             attributes["goes_on"] = rng.random() < 0.5
             end += "\nawait process.receive(Number)"
         case "late":
-            end, case.not_first = by_culprit(f"await process.sleep({LATE_DELAYS})", end), culprit
+            # It claims the fewest delays, so only a clock shows that it is not the first.
+            late = f"await process.sleep({LATE_DELAYS})\nreturn process.decide(value, depth=0)"
+            end, case.not_first = by_culprit(late, end), culprit
         case "restart" | "broken recovery":
             attributes["recovers"] = True
             again = "pass" if case.twist == "restart" else "await process.event()"
