@@ -117,13 +117,13 @@ class Boundary:
         Raises:
             ProtocolError: a trace cannot hold it.
         """
-        if type(value) is str:
+        if value is None or type(value) is str or (type(value) is int and -(2**63) <= value < 2**63):
             return value
         try:
             try:
                 text = encode_json(value)
             except TypeError:  # a trace then holds the value as MessagePack
-                self._check_limits(ENCODE(value), None)
+                self._check_encoded_nesting(ENCODE(value))
             else:
                 if len(text) > MAX_NESTING and text.count(b"[") + text.count(b"{") > MAX_NESTING:
                     _check_nesting(msgspec.json.decode(text), MAX_NESTING)
@@ -139,33 +139,38 @@ class Boundary:
             data = _encode_with_numpy(value)
         if region is not None and len(data) > region.register_bytes:
             raise ValueTooLarge(region.name, len(data), region.register_bytes)
-        if len(data) > self.max_nesting:  # a shorter encoding is within every limit
-            self._check_limits(data, region)
-        is_known = decode is self._decode and data == self._data
-        arrived = self._arrived if is_known else decode(data)
-        is_equal = self._check_unchanged(value, arrived)
+        if region is None and len(data) > MAX_MESSAGE_BYTES:
+            raise _Unfit(f"it has {len(data):,} bytes, and the limit is {MAX_MESSAGE_BYTES >> 20} MiB; split it")
+        if data == self._data and decode is self._decode and self._arrived == value:
+            return self._arrived
+        arrived = decode(data)
         try:
-            hash(value)  # a set, for example, arrives equal as a frozenset
             hash(arrived)
         except TypeError:
-            is_equal = False
+            is_immutable = False
+        else:
+            is_immutable = True
+        # Nesting of no declared type arrives as lists and dicts, so a finite type bounds that of an immutable value.
+        if len(data) > self.max_nesting and not (is_immutable and _decodes_finite_type(decode)):
+            self._check_encoded_nesting(data)
+        is_equal = (arrived == value or self._check_changed(value, arrived)) and is_immutable
         if not is_equal and self._copies is not None:
             self._copies[id(arrived)] = arrived, decode, data
-        # Only a value that is equal to an immutable one is known to be the same when it comes again.
+        elif is_equal:
+            try:
+                hash(value)  # a set, for example, arrives equal as a frozenset, and can change before it comes again
+            except TypeError:
+                is_equal = False
         self._value = value if is_equal and type(value) is type(arrived) else self
         self._decode, self._data, self._arrived = decode, data, arrived
         return arrived
 
-    def _check_limits(self, data: bytes, region: Region | None) -> None:
-        if region is None and len(data) > MAX_MESSAGE_BYTES:
-            raise _Unfit(f"it has {len(data):,} bytes, and the limit is {MAX_MESSAGE_BYTES >> 20} MiB; split it")
+    def _check_encoded_nesting(self, data: bytes) -> None:
         if len(data.translate(None, _NO_CONTAINER_HEADERS)) > self.max_nesting:
             _check_nesting(msgspec.msgpack.decode(data), self.max_nesting)
 
-    def _check_unchanged(self, value: Any, arrived: Any) -> bool:
-        """Return whether a value has arrived as an equal one. Raise an error if a part of it has lost its class."""
-        if arrived == value:
-            return True
+    def _check_changed(self, value: Any, arrived: Any) -> bool:
+        """Raise an error if a value has arrived as an unequal one because a part lost its class, or return False."""
         if (lost := _lost_part(value, arrived)) is not None:
             raise _Unfit(
                 f"its {lost[0].__name__} would arrive as {lost[1].__name__}; "
@@ -208,8 +213,8 @@ class ByzantineBoundary(Boundary):
         except UNFIT_ERRORS:
             return None
 
-    def _check_unchanged(self, value: Any, arrived: Any) -> bool:
-        return bool(arrived == value)
+    def _check_changed(self, value: Any, arrived: Any) -> bool:
+        return False
 
 
 class _Unfit(ValueError):
@@ -235,8 +240,27 @@ def check_declared_types(*types: Any) -> None:
                 raise ProtocolError(f"{part.cls.__name__} is hashable but can change; declare it with frozen=True")
         if id(part) not in seen:
             seen.add(id(part))
-            inner = msgspec.structs.astuple(part) if isinstance(part, msgspec.Struct) else part
-            parts += (each for each in inner if isinstance(each, msgspec.inspect.Type | msgspec.inspect.Field | tuple))
+            parts += _parts_of_type(part)
+
+
+@lru_cache(maxsize=256)  # hashing the type for each value would take as long as decoding it
+def _decodes_finite_type(decode: Decode) -> bool:
+    return _is_finite(decode.__self__.type)  # type: ignore[attr-defined]
+
+
+@lru_cache(maxsize=256)
+def _is_finite(kind: Any) -> bool:
+    """Return whether no part of a type contains itself."""
+
+    def is_finite(part: Any, outer: tuple[int, ...]) -> bool:
+        return id(part) not in outer and all(is_finite(each, (*outer, id(part))) for each in _parts_of_type(part))
+
+    return is_finite(msgspec.inspect.type_info(kind), ())
+
+
+def _parts_of_type(part: Any) -> list[Any]:
+    inner = msgspec.structs.astuple(part) if isinstance(part, msgspec.Struct) else part
+    return [each for each in inner if isinstance(each, msgspec.inspect.Type | msgspec.inspect.Field | tuple)]
 
 
 def _decode_nothing(data: bytes) -> Any:

@@ -18,7 +18,7 @@ from abc import abstractmethod
 from collections import deque
 from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping, Sequence
 from operator import index
-from typing import Any, SupportsIndex
+from typing import Any
 
 from rayrdma.model.cached import cached_property
 
@@ -280,8 +280,12 @@ class Process(WaitContext):
 
     def broadcast(self, message: Record) -> None:
         """Send a message to every process, this one included."""
-        for to in range(self.n):
-            self.send(to, message)
+        if self.boundary is None:  # a subclass may override `send`
+            for to in range(self.n):
+                self.send(to, message)
+        elif (arrived := self.boundary.message(self.id, message)) is not None:
+            for to in range(self.n):
+                self._send(to, arrived, self.current.depth + 1)
 
     def receive(
         self,
@@ -491,9 +495,9 @@ class Process(WaitContext):
         return self.boundary.recorded(self.id, "note", value)
 
     def _integer(self, number: Any, what: str) -> int:
-        if not isinstance(number, SupportsIndex):
-            raise ProtocolError(f"p{self.id} passes {number!r} as {what}; pass an integer ({caller_location()})")
-        return index(number)
+        if hasattr(type(number), "__index__"):
+            return index(number)
+        raise ProtocolError(f"p{self.id} passes {number!r} as {what}; pass an integer ({caller_location()})")
 
     def _party(self, number: Any, kind: str, count: int) -> int:
         """Return the id of a process or a memory as an `int`, or raise ProtocolError if the run has no such party."""
@@ -533,7 +537,7 @@ class Process(WaitContext):
         """Complete an outstanding operation with its response, and issue the next one queued for that memory."""
         memory = operation.memory
         self._outstanding[memory] = None
-        depth = operation.depth + self.delays_of(operation)
+        depth = operation.depth + (self.delays_of(operation) if self.steps_locally else OPERATION_DELAYS)
         queue = self._queued[memory]
         while queue:
             following = queue.popleft()

@@ -132,6 +132,18 @@ def test_nobody_holds_the_list_in_a_register():
     assert explore(protocol_of(change_what_was_stored), 50, processes=2, memories=1, faults=[]).verdict == "done"
 
 
+class Chain(Record):
+    rest: "Chain | None" = None
+
+
+def test_a_recursive_type_has_the_same_limit_of_nesting():
+    async def act(process):
+        process.send(0, functools.reduce(lambda rest, _: Chain(rest), range(250), None))
+
+    with pytest.raises(ProtocolError, match="nested more than 200 deep"):
+        Experiment(type("Mine", (protocol_of(act),), {"messages": (Chain,)})).run()
+
+
 class Members(Record):
     members: frozenset[int]
 
