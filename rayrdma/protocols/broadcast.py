@@ -207,15 +207,16 @@ class Broadcast(ABC):
         before = self.published
         n = self.process.n
         answers = await self.memory.copies(ALL_BOOKS)
+        # Most memories hold the very same book, which needs only one look.
+        books = {(holder, id(answer[holder])): answer[holder] for holder in range(n) for answer in answers}
         moved = False
         for origin in range(n):
             number = self.delivered[origin] + 1
             slots: list[tuple[int, Slot[Any]]] = []
-            for holder in range(n):
-                for answer in answers:
-                    slot = slot_at(page(answer[holder], origin), number)
-                    if slot is not None and (holder, slot) not in slots:
-                        slots.append((holder, slot))
+            for (holder, _), book in books.items():
+                slot = slot_at(page(book, origin), number)
+                if slot is not None and (holder, slot) not in slots:
+                    slots.append((holder, slot))
             if slots:
                 own, published = slot_at(self.pages[origin], number), slot_at(before[origin], number)
                 moved |= self.step(origin, number, own, published, slots)

@@ -11,7 +11,7 @@ Byzantine process's signature always counts as genuine, because such a process m
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from rayrdma.model.operations import WRITE
@@ -19,7 +19,7 @@ from rayrdma.model.regions import ENCODE
 from rayrdma.model.trace import Issued, Noted
 from rayrdma.protocols.broadcast import Attestation, Certificate, Sent, Slot, book_of, digest, max_byzantine
 
-from .observation import Check, Observation, Violation, notes
+from .observation import Check, Observation, Violation, events, notes
 
 
 def deliveries(observation: Observation) -> Iterator[tuple[int, int, Sent[Any]]]:
@@ -52,8 +52,8 @@ def i2_numbers_without_a_gap(observation: Observation) -> Violation | None:
 def i3_what_is_delivered_was_broadcast(observation: Observation) -> Violation | None:
     """Check I3: a message delivered from a correct origin was broadcast by it with that sequence number."""
     broadcast: set[tuple[int, bytes]] = set()
-    for event in observation.trace or ():
-        if not isinstance(event, Noted) or event.process in observation.byzantine:
+    for _, event in events(observation, Noted):
+        if event.process in observation.byzantine:
             continue
         if event.what == "broadcast":
             broadcast.add((event.process, ENCODE(event.value)))
@@ -89,18 +89,19 @@ def _slots(observation: Observation) -> Iterator[tuple[int, int, Slot[Any]]]:
 
     A slot is a book's entry for one message, and the holder is the book's owner.
     """
-    # Processes rewrite the same Python objects many times. The trace keeps them alive, so their ids are unique.
+    # A book is written to many memories as one object. The trace keeps it alive, so its id is unique.
     seen: set[int] = set()
-    for event in observation.trace or ():
-        if not isinstance(event, Issued) or event.operation is not WRITE or event.region != book_of(event.process):
+    pages: dict[tuple[int, int], Sequence[Slot[Any]]] = {}  # the latest, most of which the next book repeats
+    for _, event in events(observation, Issued):
+        if event.operation is not WRITE or event.argument is None or id(event.argument) in seen:
             continue
-        if event.argument is None or id(event.argument) in seen:
+        if event.region != book_of(event.process):
             continue
         seen.add(id(event.argument))
         for origin, page in enumerate(event.argument):
-            for slot in page:
-                if id(slot) not in seen:
-                    seen.add(id(slot))
+            earlier, pages[event.process, origin] = pages.get((event.process, origin), ()), page
+            for position, slot in enumerate(page) if page != earlier else ():
+                if position >= len(earlier) or slot != earlier[position]:
                     yield event.process, origin, slot
 
 

@@ -22,7 +22,7 @@ from rayrdma.model.trace import Decided, Issued, Noted, Responded, TookEffect
 from rayrdma.protocols.cheap_quorum import LEADER, LEADERS, Copy, Evidence, Proof
 
 from .model import replay
-from .observation import Check, Observation, Violation, cached_per_observation, notes
+from .observation import Check, Observation, Violation, cached_per_observation, events, notes
 
 
 def aborts(observation: Observation) -> Iterator[tuple[int, Value, Evidence]]:
@@ -73,8 +73,8 @@ def who_aborts_after_a_follower_decided_has_a_proof(observation: Observation) ->
 
 
 def _writes(observation: Observation) -> Iterator[Issued]:
-    for event in observation.trace or ():
-        if isinstance(event, Issued) and event.operation is WRITE:
+    for _, event in events(observation, Issued):
+        if event.operation is WRITE:
             yield event
 
 

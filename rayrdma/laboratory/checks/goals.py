@@ -98,6 +98,10 @@ def _goals_in_trace(observation: Observation) -> Iterator[str]:
     took: set[int] = set()
     dead: set[int] = set()
     decided, inputs = False, observation.inputs
+    # Comparing the values of writes is costly, and shows nothing unless a memory refused one or crashed.
+    has_failed_writes = observation.crashed_memories or any(
+        type(event) is TookEffect and event.response is NAK for event in observation.trace or ()
+    )
     for event in observation.trace or ():
         if type(event) is Issued and event.operation is WRITE:
             writing[event.process, event.memory] = event.region
@@ -110,6 +114,8 @@ def _goals_in_trace(observation: Observation) -> Iterator[str]:
             elif event.operation is WRITE:
                 at = event.process, event.memory
                 writing.pop(at, None)
+                if not has_failed_writes:
+                    continue
                 if id(event.argument) not in encoded:
                     encoded[id(event.argument)] = ENCODE(event.argument)
                 what = event.process, event.region, encoded[id(event.argument)]

@@ -19,7 +19,7 @@ from rayrdma.protocols.cheap_quorum import LEADER, LEADERS, Copy, Proof, own_reg
 from rayrdma.protocols.preferential_paxos import BOTTOM, MIDDLE, TOP, Preference, SetUp
 
 from .cheap_quorum import fast_decisions
-from .observation import Check, Observation, Violation, notes
+from .observation import Check, Observation, Violation, events, notes
 from .robust_backup import backup_decisions, received
 
 
@@ -84,8 +84,8 @@ def _adopted(observation: Observation) -> Iterator[tuple[int, Preference]]:
 
 def _backup_values(observation: Observation) -> Iterator[tuple[int, str, Value]]:
     """Yield (process, verb, value) whenever a correct process proposes, adopts or decides a value in the backup."""
-    for event in observation.trace or ():
-        if not isinstance(event, Noted) or event.process in observation.byzantine:
+    for _, event in events(observation, Noted):
+        if event.process in observation.byzantine:
             continue
         if event.what == "broadcast" and isinstance(event.value.content.body, SetUp):
             yield event.process, "brought", event.value.content.body.preference.value
@@ -106,10 +106,9 @@ class _KnownSignatures:
     def __init__(self, observation: Observation) -> None:
         self._observation = observation
         self._known: set[bytes] = set()
-        for event in observation.trace or ():
+        for _, event in events(observation, Issued):
             if (
-                not isinstance(event, Issued)
-                or event.operation is not WRITE
+                event.operation is not WRITE
                 or event.process in observation.byzantine
                 or event.region not in (LEADERS, own_region(event.process))
             ):

@@ -13,7 +13,7 @@ from rayrdma.model.trace import Refused
 from rayrdma.protocols.paxos import PaxosTwoPhase
 
 from . import paxos
-from .observation import Check, Observation, Violation, notes
+from .observation import Check, Observation, Violation, events, notes
 from .paxos import TracedMessage
 
 
@@ -35,8 +35,8 @@ def backup_decisions(observation: Observation) -> Iterator[tuple[int, int, Any]]
 
 def i6_no_correct_process_is_refused(observation: Observation) -> Violation | None:
     """Check I6: no correct process rejects another correct process, or any of its messages, as faulty."""
-    for event in observation.trace or ():
-        if type(event) is Refused and not {event.process, event.liar} & observation.byzantine:
+    for _, event in events(observation, Refused):
+        if not {event.process, event.liar} & observation.byzantine:
             return Violation(
                 "I6", f"p{event.process} rejected the correct process p{event.liar} as Byzantine: {event.why}"
             )

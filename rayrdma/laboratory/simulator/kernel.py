@@ -30,6 +30,7 @@ from rayrdma.model.finishing import describe_unfinished, has_finished
 from rayrdma.model.graph import Graph
 from rayrdma.model.memory import Memory
 from rayrdma.model.operations import (
+    OPERATION_DELAYS,
     OPERATION_NAMES,
     READ_KINDS,
     READ_RANGE,
@@ -245,7 +246,7 @@ class Kernel(Engine):
             return
         # A real process would poll the memory continuously instead of sleeping until it changes. A read that it issues
         # on waking therefore counts as already in flight, and gets a head start of one delay.
-        local = not process.delays_of(operation)
+        local = process.steps_locally and not process.delays_of(operation)
         head_start = 1 if process.woken_at == self.now and operation.kind in READ_KINDS and not local else 0
         if self.trace is not None:
             self.trace.append(
@@ -442,7 +443,7 @@ class Kernel(Engine):
         # Record the response first: handling it issues the next operation on that memory, which may trigger a crash of
         # this process.
         if self.trace is not None:
-            depth = operation.depth + process.delays_of(operation)
+            depth = operation.depth + OPERATION_DELAYS  # a local step has no such event
             self.trace.append(Responded(self.now, process.id, operation.memory, operation.number, response, depth))
         process._respond(operation, self._copy_response(operation, response) if self._copies else response)
         ready = process.ready

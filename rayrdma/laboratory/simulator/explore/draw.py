@@ -117,15 +117,14 @@ class Shape:
     events: int | None = None
     has_many_faults: bool = False
 
-    def growth(self, protocol: type[Protocol]) -> int:
+    def growth(self, usual: Shape) -> int:
         """Return by which factor a run is longer than one of the protocol's usual size."""
-        usual = shapes_of(protocol)[-1]
         return math.ceil(self.n * (self.n + self.memories) / (usual.n * (usual.n + usual.memories)))
 
-    def event_limit(self, protocol: type[Protocol]) -> int:
+    def event_limit(self, protocol: type[Protocol], usual: Shape) -> int:
         """Return the maximum number of events in a run."""
         is_long = issubclass(protocol, ReplicatedLog | MMRobustPaxos)
-        return self.events or MAX_RUN_EVENTS * (10 if is_long else 1) * self.growth(protocol)
+        return self.events or MAX_RUN_EVENTS * (10 if is_long else 1) * self.growth(usual)
 
 
 def shapes_of(protocol: type[Protocol]) -> list[Shape]:
@@ -224,7 +223,7 @@ def draw(
         graph=(shape.graph or _graph(rng, n)) if protocol.needs_graph else None,
     )
     last = leaderships[-1].time if leaderships else 0
-    steps = shape.event_limit(protocol)
+    steps = shape.event_limit(protocol, shapes[-1])
     case = Case(
         scenario,
         tuple(leaderships),
@@ -237,7 +236,7 @@ def draw(
         faults = tuple(_long_running_faults(rng, tolerance, n, memories, enabled, storm.stabilises))
         return Draw(replace(case, scenario=replace(scenario, faults=faults)), choose_first, storm, enabled)
     # Each adversarial choice scans all pending events, so that period grows only with n.
-    length = rng.choice(ADVERSARIAL_PREFIX_EVENTS) * (4 if is_log else 1) * math.isqrt(shape.growth(protocol))
+    length = rng.choice(ADVERSARIAL_PREFIX_EVENTS) * (4 if is_log else 1) * math.isqrt(shape.growth(shapes[-1]))
     match how:
         case "reigns":
             drawn = draw_reigns(rng, n, memories)
