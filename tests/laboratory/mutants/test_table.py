@@ -30,7 +30,7 @@ def names_of_checks() -> set[str]:
         import_module(f"rayrdma.laboratory.checks.{module.name}")
         for module in pkgutil.iter_modules(rayrdma.laboratory.checks.__path__)
     ]
-    texts = [inspect.getsource(module) for module in folder]
+    texts = [inspect.getsource(module) for module in (*folder, import_module("rayrdma.model.consensus"))]
     shown = {name for mutant in MUTANTS for name in mutant.shows}
     return {name for name in shown if any(f'"{name}"' in text for text in texts)} | {PROTOCOL_ERROR_CHECK}
 
