@@ -99,8 +99,9 @@ def _goals_in_trace(observation: Observation) -> Iterator[str]:
     dead: set[int] = set()
     decided, inputs = False, observation.inputs
     # Comparing the values of writes is costly, and shows nothing unless a memory refused one or crashed.
-    has_failed_writes = observation.crashed_memories or any(
-        type(event) is TookEffect and event.response is NAK for event in observation.trace or ()
+    has_failed_writes = any(
+        event.response is NAK if type(event) is TookEffect else type(event) is Crashed and event.what == "memory"
+        for event in observation.trace or ()
     )
     for event in observation.trace or ():
         if type(event) is Issued and event.operation is WRITE:
