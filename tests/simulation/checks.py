@@ -377,7 +377,7 @@ def check_restart(history):
     for name, (entries, version) in history.after_restart.items():
         before = history.ledgers[name]
         require(entries[: len(before)] == before, "a restart lost or changed an entry", name)
-        # A restore cancels the .remote() calls that still wait although their caller has died.
+        # A restore cancels the direct calls that still wait although their caller has died.
         added = [entry for entry in entries[len(before) :] if entry[0] != "gave up"]
         require(not added, "a restart added an entry", name, *added)
         require(version == history.versions[name], "a restart changed the version", name, version)

@@ -34,6 +34,7 @@ from rayrdma.replication.blobs.pickles import join_pickle
 from rayrdma.replication.consensus.entries import LogShape, MemorySet
 from rayrdma.replication.consensus.formats import KEY_SUFFIX
 from rayrdma.replication.consensus.interface import NO_STATE, TICK, Moment
+from rayrdma.replication.coroutines.call_table import SENDER
 from rayrdma.replication.coroutines.dropping import DroppingMachine
 from rayrdma.replication.coroutines.protocol import Tick
 from rayrdma.replication.coroutines.restoring import FramesRefused, RestoringMachine
@@ -112,7 +113,7 @@ def replay(
     elif replayed.differences():  # the tail may hold the call that has differed, and the next restore would replay it
         new_base_reason = "a replay of the actor that differed was accepted"
     try:
-        first = _first_snapshot(machine, name, replayed.time, new_base_reason, avoids_tail)
+        first = _first_snapshot(machine, replayed.time, new_base_reason, avoids_tail)
     except UsageError as error:
         problem = found.cause if (found := find_copy_problem(machine.value)) else str(error)
         first = machine.snapshot_with_history(b"")  # G4
@@ -176,8 +177,8 @@ def _new_moment(time_ns: int) -> Moment:
     return Moment(time_ns, 0, key=secrets.token_bytes(32) + KEY_SUFFIX, format=FORMAT)
 
 
-def _first_snapshot(machine: ActorMachine, name: str, time_ns: int, new_base_reason: str, avoids_tail: bool) -> bytes:
-    """Return the snapshot of a replayed actor, without its class version. Cancel the calls that were suspended.
+def _first_snapshot(machine: ActorMachine, time_ns: int, new_base_reason: str, avoids_tail: bool) -> bytes:
+    """Return the snapshot of a replayed actor, without its class version. Cancel its suspended direct calls.
 
     Args:
         new_base_reason: why the snapshot must have no tail of commands to replay; empty if it may have one.
@@ -186,10 +187,8 @@ def _first_snapshot(machine: ActorMachine, name: str, time_ns: int, new_base_rea
         return join_snapshot(b"", _pickle_state(machine), machine.outbox.snapshot())
     begin_step("cancelling its suspended calls", STEP_TIMEOUT_S)
     moment = _new_moment(time_ns)
-    tickets = scheduler.awaited_tickets()
-    if tickets:
-        methods = sorted({scheduler.calls[ticket].label for ticket in tickets})
-        logger.warning("restoring %r cancels the suspended calls of %s; call again if needed", name, ", ".join(methods))
+    # A restore ends only the calls that the exit of their callers would end.
+    tickets = [each for each in scheduler.awaited_tickets() if call_record(scheduler.calls[each]).caller != SENDER]
     tick = Tick(cancel=tickets, forget=[*scheduler.table.results], reason="the actor was restored without its caller")
     machine.call(TICK, tick.arguments, moment)
     if new_base_reason:

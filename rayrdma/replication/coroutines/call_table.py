@@ -40,7 +40,7 @@ DIRECT, REMOTE, NOBODY, SENDER = range(4)
 * `DIRECT`: a blocking call or a ``call_async``. It is cancelled when its caller disconnects or stops polling.
 * `REMOTE`: a ``.remote()`` call in a stored log of a release. It is cancelled if nobody polls for it.
 * `NOBODY`: a message, or a call with a chosen id. It has no caller.
-* `SENDER`: a ``.remote()`` call. As in Ray, it continues if its caller exits.
+* `SENDER`: a ``.remote()`` call. As in Ray, it continues if its caller exits, and so also after a restore.
 """
 FORGOTTEN = pack_exception(EnvironmentProblem("the call has finished, but the actor no longer keeps its result"))
 

@@ -28,7 +28,10 @@ async def collect_result(ref: ActorRef, ticket: int) -> bytes:
         if ref.spec.storage is None:
             raise
         why = f"{ref.name!r} was stopped or lost while the call was waiting"
-        advice = "call it again, which restores a lost actor; what this call changed before it waited may remain"
+        advice = (
+            "a restore continues a .remote() call, and cancels a direct one but keeps its earlier changes; "
+            "give calls a call_id to repeat them safely"
+        )
         raise ActorStopped(why, advice) from (error if isinstance(error, MajorityLost) else None)
     finally:
         if collector.is_idle:

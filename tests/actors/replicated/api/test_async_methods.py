@@ -15,6 +15,7 @@ from rayrdma.actors.replicated.node.errors import MajorityLost
 from rayrdma.replication.coroutines import scheduler, tail
 from rayrdma.testing import SimulatedCluster
 from rayrdma.testing.world.world import World
+from tests.simulated import in_client, restart_cluster
 from tests.simulation.actors import SOURCES
 
 pytestmark = pytest.mark.world
@@ -213,18 +214,50 @@ def test_a_call_is_cancelled_if_its_caller_dies_but_not_if_it_is_busy(cluster, b
 
 
 @pytest.mark.slow
-def test_a_restore_cancels_calls_and_continues_background_tasks(cluster, box):
+def test_a_restore_continues_remote_calls_messages_and_background_tasks(cluster, box):
     box.start("_count")
-    box.get.remote()
+    box.consume.remote()
     box.send_consume(False)
     cluster.advance(2.5)
     cluster.restart()
-    box.put("item")
+    box.put("first")
+    box.put("second")
     cluster.advance(2.5)
-    assert [each for each in box.entries() if type(each) is str] == ["cancelled", "item"]
+    assert [each for each in box.entries() if type(each) is str] == ["first", "second"]
     counted = [each for each in box.entries() if type(each) is int]
     assert counted == [*range(len(counted))]
     assert len(counted) >= 4
+
+
+class Till:
+    def __init__(self):
+        self.lock, self.opened, self.entries = asyncio.Lock(), asyncio.Event(), []
+
+    async def transfer(self, name):
+        self.entries.append(f"debit {name}")
+        async with self.lock:
+            await self.opened.wait()
+            self.entries.append(f"credit {name}")
+
+    def open(self):
+        self.opened.set()
+
+    def read(self):
+        return self.entries
+
+
+def test_a_restore_cancels_a_waiting_direct_call_but_no_remote_call(world, tmp_path):
+    till = rayrdma.replicated(Till).options(name="till", storage_path=str(tmp_path)).remote()
+    till.transfer.remote("a")
+    till.transfer.remote("b")
+    world.kernel.sleep(1)
+    in_client(world, lambda handle: handle.transfer("direct"), till)
+    world.kernel.sleep(1)
+    restart_cluster(world)
+    till = rayrdma.get_actor("till", storage_path=str(tmp_path))
+    world.kernel.sleep(60)
+    till.open()
+    assert till.read() == ["debit a", "debit b", "debit direct", "credit a", "credit b"]
 
 
 def test_a_message_with_a_callback_cannot_wait(cluster, box):
@@ -479,13 +512,14 @@ def test_a_private_async_helper_does_not_hide_the_other_async_methods(cluster):
     assert box._get() == "item"
 
 
-def test_a_call_that_waits_when_its_stored_actor_is_lost_says_to_call_again(world):
+def test_a_call_that_waits_when_its_stored_actor_is_lost_continues_after_the_restore(world):
     box = rayrdma.replicated(storage_path=world.disk.path)(Mailbox).options(name="box").remote()
     waiting = box.get.remote()
     time.sleep(5)
     world.host.wipe(world.kernel.nodes[0])
-    with pytest.raises(ray.exceptions.ActorDiedError, match="lost while the call was waiting; call it again"):
+    with pytest.raises(ray.exceptions.ActorDiedError, match="lost while the call was waiting; a restore cont"):
         ray.get(waiting)
+    box.put("for the first call")
     box.put("item")
     assert box.get() == "item"
 
@@ -498,5 +532,5 @@ def test_a_waiting_call_gets_the_same_error_if_a_majority_of_the_log_is_lost(wor
     world.kernel.process.environ[SWITCH] = is_direct
     world.linker.patch(ActorRef, "wait_async", lose_majority)
     box = rayrdma.replicated(storage_path=world.disk.path)(Mailbox).options(name="box").remote()
-    with pytest.raises(ray.exceptions.ActorDiedError, match="lost while the call was waiting; call it again"):
+    with pytest.raises(ray.exceptions.ActorDiedError, match="lost while the call was waiting; a restore cont"):
         ray.get(box.get.remote())
