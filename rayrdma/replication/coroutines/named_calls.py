@@ -5,7 +5,7 @@ Rules:
         upgrade. It is the chosen one, or else it contains the call's ticket or the task's number.
     N2  Whoever repeats a chosen id gets the first call's result or error. Another method or other arguments are
         refused, and a refusal does not use the id up. The call has no caller that could cancel it: each caller waits
-        with a ticket of its own.
+        with a ticket of its own. Only ``cancel_call`` ends it: by its id, or through the last call that waits for it.
     N3  The result is part of the state until its time has passed. Only ``forget_calls`` drops it earlier.
     N4  Looking changes nothing, logs nothing, and costs what it shows. A failure that no caller collects is logged once
         with its traceback, and is listed and counted. Tracebacks are not part of any digest.

@@ -13,7 +13,11 @@ from weakref import proxy
 from msgspec.structs import replace
 
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.formats import FORMAT_WITH_CANCEL_TREES, FORMAT_WITH_QUEUE_LIMIT
+from rayrdma.replication.consensus.formats import (
+    FORMAT_WITH_CANCEL_TREES,
+    FORMAT_WITH_NAMED_CALLS_IN_TREES,
+    FORMAT_WITH_QUEUE_LIMIT,
+)
 from rayrdma.replication.consensus.interface import CodeUnavailable, Moment
 from rayrdma.replication.consensus.invariants import InvariantBroken
 from rayrdma.replication.coroutines.call_table import (
@@ -33,7 +37,7 @@ from rayrdma.replication.coroutines.cancellation import cancel_tree
 from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.coroutines.event_loop.refusals import refusal_in
 from rayrdma.replication.coroutines.event_loop.tasks import Task, close_coroutine, state_of
-from rayrdma.replication.coroutines.named_calls import CALL_PREFIX, MAX_ID_CHARS, TASK_PREFIX
+from rayrdma.replication.coroutines.named_calls import CALL_PREFIX, MAX_ID_CHARS, TASK_PREFIX, number_in
 from rayrdma.replication.coroutines.protocol import (
     CALLER_GAVE_UP,
     ON_REQUEST,
@@ -256,6 +260,8 @@ class Scheduler:
     def withdraw(self, sender: Receiver, name: str, is_recursive: bool) -> None:
         """Cancel the suspended call that another actor knows by this name. The last argument is as in `Withdrawal`."""
         tickets = [ticket for ticket, reply in self.table.replies.items() if reply == (sender, name)]
+        if is_recursive and self._machine.moment.format >= FORMAT_WITH_NAMED_CALLS_IN_TREES:
+            tickets += self._followed_only_by(tickets)
         self.drop_deferred(tickets, "its caller has cancelled it")
         for task in _found(self.calls, tickets):
             if call_record(task).cancelled_because:  # a second cancellation would interrupt its cleanup
@@ -264,6 +270,17 @@ class Scheduler:
                 self.cancel_tree(task)
             else:
                 self.abort(task, "its caller has cancelled it")
+
+    def _followed_only_by(self, followers: list[int]) -> list[int]:
+        """Return the tickets of the calls with chosen ids for which these callers wait, and no others."""
+        deferred = self.table.deferred
+        names = [name for ticket in followers if ticket in deferred for name in deferred[ticket][1]]
+        return [
+            ticket
+            for name in names
+            if (ticket := number_in(name, CALL_PREFIX))
+            and all(each in followers or each not in deferred for each in self._deferred_by_input[name])
+        ]
 
     def cancel_tree(self, task: Task) -> None:
         """Cancel a task on an operator's request, with all that it awaits in this actor and in others."""

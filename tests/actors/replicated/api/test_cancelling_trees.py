@@ -7,6 +7,8 @@ import ray
 
 import rayrdma
 from rayrdma import cancel_call, list_calls
+from rayrdma.replication.coroutines import scheduler
+from rayrdma.version import FORMAT
 
 pytestmark = pytest.mark.world
 
@@ -57,6 +59,9 @@ class Link:
         reference = others[0].forward.remote(directly, others[1:])
         await asyncio.sleep(1)
         ray.cancel(reference)
+
+    async def forward_with_id(self, others):
+        await others[0].forward.options(call_id="shared").remote(directly, others[1:])
 
     def is_clean(self):
         return self.has_cleaned_up
@@ -109,6 +114,29 @@ def test_a_methods_own_cancel_ends_only_the_call_that_it_names(simulated_cluster
     first.give_up(others)
     simulated_cluster.advance(1)
     assert [link.is_clean() for link in others] == [True, False]
+
+
+def test_a_call_with_an_id_is_cancelled_with_the_last_call_that_waits_for_it(simulated_cluster):
+    first, *others = create_chain(3)
+    for root in "one", "other":
+        first.forward_with_id.options(call_id=root).remote(others)
+    simulated_cluster.advance(1)
+    for root, is_cancelled in ("one", False), ("other", True):
+        assert cancel_call(first, root).state == "cancelled"
+        simulated_cluster.advance(1)
+        assert [link.is_clean() for link in others] == [is_cancelled] * 2
+    assert rayrdma.describe_call(others[0], "shared").state == "cancelled"
+
+
+@pytest.mark.slow
+def test_a_stored_cancellation_of_an_earlier_format_still_spares_a_call_with_an_id(simulated_cluster, monkeypatch):
+    monkeypatch.setattr(scheduler, "FORMAT_WITH_NAMED_CALLS_IN_TREES", FORMAT + 1)
+    first, *others = create_chain(2)
+    first.forward_with_id.options(call_id="root").remote(others)
+    simulated_cluster.advance(1)
+    cancel_call(first, "root")
+    simulated_cluster.advance(1)
+    assert not others[0].is_clean()
 
 
 @rayrdma.step
