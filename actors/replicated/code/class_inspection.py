@@ -81,10 +81,12 @@ def concurrency_limits(cls: type, limits: Mapping[str, int]) -> dict[str, int]:
     """Return those of Ray's limits on concurrent calls, by concurrency group, that a class's async methods can reach.
 
     Raises:
-        UsageError: a limit of 1 would have to keep an ordinary method from running while an async one waits.
+        UsageError: a limit of 1 would have to keep an ordinary write from running while an async one waits.
     """
     waiting = async_methods_of(cls)
-    groups = {name: getattr(getattr(cls, name), "__ray_concurrency_group__", "") for name in methods_of(cls)}
+    # A read changes nothing, so it cannot disturb the call that holds the only place.
+    writes = [name for name, is_read in methods_of(cls).items() if name in waiting or not is_read]
+    groups = {name: getattr(getattr(cls, name), "__ray_concurrency_group__", "") for name in writes}
     limited = {
         groups[name]: limits[groups[name]] for name in waiting if limits.get(groups[name], inf) < MAX_SUSPENDED_CALLS
     }
@@ -92,7 +94,7 @@ def concurrency_limits(cls: type, limits: Mapping[str, int]) -> dict[str, int]:
         if limited.get(group) == 1 and name not in waiting and not name.startswith("_"):
             raise UsageError(
                 f"a concurrency of 1 cannot hold back {cls.__name__}.{name} while an async method waits. "
-                "Define it with async def."
+                "Define it with async def, or mark it @rayrdma.read if it changes nothing."
             )
     return limited
 

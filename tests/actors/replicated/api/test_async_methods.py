@@ -402,7 +402,30 @@ def test_results_that_callers_have_fetched_are_dropped(cluster, box):
     assert 0 < min(sizes) < 300_000
 
 
-def test_a_concurrency_of_one_needs_async_methods_only(cluster):
+class Turnstile:
+    def __init__(self):
+        self.inside = 0
+
+    async def enter(self):
+        self.inside += 1
+        await asyncio.sleep(10)
+        self.inside -= 1
+
+    @rayrdma.read
+    def count(self):
+        return self.inside
+
+
+def test_a_concurrency_of_one_queues_writes_and_serves_reads(cluster):
+    turnstile = rayrdma.replicated(max_concurrency=1)(Turnstile).remote()
+    entries = [turnstile.enter.remote() for _ in range(3)]
+    cluster.advance(1)
+    assert turnstile.count() == 1
+    ray.get(entries)
+    assert turnstile.count() == 0
+
+
+def test_a_concurrency_of_one_refuses_an_ordinary_write(cluster):
     with pytest.raises(rayrdma.UsageError, match=r"cannot hold back Mailbox.bump .* Define it with async def"):
         rayrdma.replicated(max_concurrency=1)(Mailbox).remote()
 
