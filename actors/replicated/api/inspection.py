@@ -12,7 +12,7 @@ from ray.exceptions import GetTimeoutError
 
 from rayrdma.actors.replicated.api.call_targets import ActorWrapper
 from rayrdma.actors.replicated.api.handle import Handle
-from rayrdma.actors.replicated.api.unblocking import end_blocking_call
+from rayrdma.actors.replicated.api.unblocking import end_blocking_call, was_ended
 from rayrdma.actors.replicated.caller.call_router import CallRouter
 from rayrdma.actors.replicated.caller.sessions.abandoned_calls import seconds_until
 from rayrdma.actors.replicated.directory.killing import end_actor
@@ -171,7 +171,7 @@ def cancel_call(actor: Handle | str, call_id: str, *, force: bool = False, timeo
         The call, with the state "cancelled"; or "cancelling" while its cleanup waits; or "finished" or "failed" if it
         has ended first or has caught the cancellation.
     Raises:
-        UnknownCall: the actor has no such call.
+        UnknownCall: the actor has no such call, or a blocking call has ended too soon to tell whether it took effect.
     """
     reader = _Reader(actor, timeout)
     try:
@@ -201,13 +201,30 @@ def _confirm_failover(reader: _Reader, call_id: str, force: bool, blocking: Runn
         try:
             if blocking.marker.task:  # a read could overtake the task's cancellation, but no command can
                 reader.router.call(TICK, Tick().args, {}, timeout, False)
-            return reader.query(CallInfo, "details", call_id, False) or CallInfo(call_id, CANCELLED, "")
+            call = reader.query(CallInfo, "details", call_id, False)
         except GetTimeoutError:
             # The next leader may still be starting. It may also have run the call again before it had the strike.
             current = end_blocking_call(reader.name, call_id, force, blocking)
             if current is not None and current.work != blocking.work:  # a leader ends this call before it runs others
-                return CallInfo(call_id, CANCELLED, "")
+                return _unrecorded_call(reader, call_id, blocking)
+            blocking = current or blocking
+        else:
+            if call is None:
+                return _unrecorded_call(reader, call_id, blocking)
+            # If the call has reached an ``await`` before the kill, it may still be waiting.
+            is_untouched = call.ended is None and call.state != CANCELLING
+            return _cancel_through_log(reader, call_id, force, timeout) if is_untouched else call
     raise GetTimeoutError(f"{reader.name!r} has not confirmed the cancellation; check with rayrdma calls")
+
+
+def _unrecorded_call(reader: _Reader, call_id: str, blocking: RunningCall) -> CallInfo:
+    """Return a call that no longer blocks the actor, and whose outcome the actor cannot show."""
+    if not was_ended(reader.name, blocking):
+        raise UnknownCall(
+            f"{call_id!r} no longer blocks {reader.name!r}, but may have finished before it could be cancelled; "
+            "its caller has the outcome, and rayrdma show has the state"
+        )
+    return CallInfo(call_id, CANCELLED, "")
 
 
 def forget_calls(

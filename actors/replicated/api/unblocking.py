@@ -14,9 +14,12 @@ from rayrdma.actors.ray_support.nodes import actors_of
 from rayrdma.actors.replicated.caller.refs.ray_actors import gateways_of
 from rayrdma.actors.replicated.replica.blocked_leader import RunningCall
 from rayrdma.model.errors import UsageError
+from rayrdma.steady_clock import monotonic
 
 QUERY_TIMEOUT_S = 2.0
 """How long the Ray actors have to respond. The leader's own does not, if the call holds the GIL."""
+HOST_RESTART_TIMEOUT_S = 10.0
+"""How long they have after a kill, which may have hit one of them."""
 BLOCKED_AFTER_S = 0.5
 """How long a leader must stay in one step before it counts as blocked, and not just busy."""
 
@@ -33,8 +36,7 @@ def end_blocking_call(name: str, call_id: str, force: bool, earlier: RunningCall
     """
     if not head().is_reachable():
         return None
-    # Only a memory actor can inform the other nodes, and only an actor on several nodes has those.
-    hosts = [*(actors_of(name, r"/memory-\d+") or gateways_of(name)).values()]
+    hosts = _hosts_of(name)
     before = _running_calls(hosts)
     time.sleep(BLOCKED_AFTER_S)
     blocked = {call: host for call, host in _running_calls(hosts).items() if call in before and call.ids}
@@ -47,6 +49,23 @@ def end_blocking_call(name: str, call_id: str, force: bool, earlier: RunningCall
     with contextlib.suppress(RayActorError, GetTimeoutError):  # the host may be the process that it kills
         ray.get(blocked[call].end_running_call.remote(call, call_id), timeout=QUERY_TIMEOUT_S)
     return call
+
+
+def was_ended(name: str, call: RunningCall) -> bool:
+    """Return whether a call from `end_blocking_call` is known to have died with its leader, and so outside the log."""
+    queries = [host.has_died_in.remote(call) for host in _hosts_of(name)]
+    deadline = monotonic() + HOST_RESTART_TIMEOUT_S
+    while queries and monotonic() < deadline:
+        ready, queries = ray.wait(queries, timeout=QUERY_TIMEOUT_S)
+        with contextlib.suppress(RayError):  # another host of that node may respond
+            if any(ray.get(ready)):
+                return True
+    return False
+
+
+def _hosts_of(name: str) -> list[Any]:
+    # Only a memory actor can inform the other nodes, and only an actor on several nodes has those.
+    return [*(actors_of(name, r"/memory-\d+") or gateways_of(name)).values()]
 
 
 def _check_request(name: str, call: RunningCall, call_id: str, force: bool) -> None:

@@ -34,7 +34,7 @@ from rayrdma.actors.replicated.hosting.status_collection import collect_status, 
 from rayrdma.actors.replicated.node.errors import ActorStopped, DirectoryGone
 from rayrdma.actors.replicated.node.heartbeats import Priority
 from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.actors.replicated.node.markers import has_uncommitted_death
+from rayrdma.actors.replicated.node.markers import has_died_in, has_uncommitted_death
 from rayrdma.actors.replicated.node.membership import ReplicaId
 from rayrdma.actors.replicated.node.segments import MachineShares
 from rayrdma.actors.replicated.persistence.ownership import check_storage_is_shared
@@ -269,6 +269,11 @@ class Gateway:
     def running_call(self) -> RunningCall | None:
         """Return what the leader is executing, if it runs on this node."""
         return find_running_call(self._log_directory.path)
+
+    @ray_method(concurrency_group=CALLS_GROUP, max_task_retries=0)  # type: ignore[untyped-decorator]
+    def has_died_in(self, call: RunningCall) -> bool:
+        """Return whether `end_running_call` has killed a leader on this node before it left this call."""
+        return has_died_in(self._log_directory.path, *call)
 
     @ray_method(concurrency_group=CALLS_GROUP, max_task_retries=0)  # type: ignore[untyped-decorator]
     def end_running_call(self, call: RunningCall, call_id: str) -> None:

@@ -38,7 +38,7 @@ from rayrdma.actors.replicated.node.errors import (
 )
 from rayrdma.actors.replicated.node.heartbeats import EXECUTING, heartbeat_region
 from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.actors.replicated.node.markers import add_strike, is_executing
+from rayrdma.actors.replicated.node.markers import add_strike, has_died_in, is_executing
 from rayrdma.actors.replicated.node.segments import VERBS_LOG, MachineShares
 from rayrdma.actors.replicated.replica.blocked_leader import RunningCall, end_running_call, find_running_call
 from rayrdma.actors.replicated.replica.watchdog import PoolWatchdog, StrikeForwarder
@@ -184,6 +184,10 @@ class LogMemoryHost:
     def running_call(self) -> RunningCall | None:
         """Return what the leader is executing, if it runs on this node."""
         return find_running_call(self._log_directory.path)
+
+    def has_died_in(self, call: RunningCall) -> bool:
+        """Return whether `end_running_call` has killed a leader on this node before it left this call."""
+        return has_died_in(self._log_directory.path, *call)
 
     def end_running_call(self, call: RunningCall, call_id: str) -> None:
         """Kill the leader if it is still in this call, which the next leader then cancels, on whichever node."""

@@ -199,6 +199,21 @@ def record_task_strike(
     add_strike(directory, f"strike-{pid}", ENCODE(strike))
 
 
+def _renewed_strike(pid: int, marker: CallMarker) -> str:
+    """Return the name of a renewed strike. It records where the process died, because its marker is deleted."""
+    return f"strike-{pid}-renewed-{marker.number}-{marker.task}"
+
+
+def has_died_in(directory: Path, pid: int, marker: CallMarker) -> bool:
+    """Return whether a process of this node that got an operator's strike has died with this marker still set."""
+    with contextlib.suppress(FileNotFoundError):  # the directory is gone if the actor was stopped
+        # The marker comes first, because it is deleted only after the strike has been renewed.
+        if is_process_dead(pid) and read_marker(directory, pid) == marker:
+            return True
+        return _renewed_strike(pid, marker) in os.listdir(directory)
+    return False
+
+
 def reap_if_dead(directory: Path, pid: int, marker: CallMarker) -> bool:
     """Return whether a process has died. If so, delete its marker, and record a strike if the marker was set."""
     if not is_process_dead(pid):
@@ -206,7 +221,7 @@ def reap_if_dead(directory: Path, pid: int, marker: CallMarker) -> bool:
     if marker.is_stand_alone_attempt:
         # An operator's strike must count from now, because the successor may have taken long to load its state.
         with contextlib.suppress(FileNotFoundError):
-            add_strike(directory, f"strike-{pid}-renewed", (directory / f"strike-{pid}").read_bytes())
+            add_strike(directory, _renewed_strike(pid, marker), (directory / f"strike-{pid}").read_bytes())
     # A retry counts for both deaths, because the first strike may have expired during a slow call.
     # A new call answers for the tasks that it wakes, because refusing it harms no accepted work.
     if marker.stands and marker.task and marker_text(marker.method) in LOOP_COMMANDS:

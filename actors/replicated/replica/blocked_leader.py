@@ -64,6 +64,8 @@ def find_running_call(directory: Path) -> RunningCall | None:
 def end_running_call(directory: Path, call: RunningCall, call_id: str, forward: Callable[[], None] | None) -> None:
     """Record that a call must not run again, and kill its process. Do nothing if it has made progress.
 
+    The call may still end between the check and the kill. Only `has_died_in` tells afterwards whether it did.
+
     Args:
         call_id: the one of `RunningCall.ids` that the operator has named.
         forward: sends this node's new strikes to the actor's other nodes, if there are any.

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import sys
 import threading
 import time
 import uuid
@@ -11,6 +12,7 @@ import ray
 
 import rayrdma
 from rayrdma.actors.replicated.node import markers
+from rayrdma.actors.replicated.replica import blocked_leader
 from rayrdma.actors.replicated.replica import clock as simulated
 from rayrdma.actors.replicated.replica.supervisor import DELAYS_JOB
 from rayrdma.actors.replicated.spec import limits
@@ -378,6 +380,28 @@ def test_cancel_by_name_spares_the_later_calls_of_that_method(deaths):
     with pytest.raises(rayrdma.UsageError, match="until rayrdma cancel"):
         ray.get(first)
     assert (ray.get(later), len(deaths)) == ([1, 2], 1)
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("options", [{}, {"machines": 3}], ids=str)
+@pytest.mark.parametrize("delayed", ["read_marker", "record_strike"])
+def test_a_call_that_ends_just_before_the_kill_is_not_reported_as_cancelled(world, delayed, options):
+    shop = create(**options)
+    function = getattr(blocked_leader, delayed)
+
+    def late(*args):
+        while sys._getframe(1).f_code.co_name == "end_running_call" and blocked_leader.find_running_call(args[0]):
+            time.sleep(0.1)
+        if sys._getframe(1).f_code.co_name == "end_running_call":
+            time.sleep(0.1)  # the call's commit
+        return function(*args)
+
+    world.linker.patch(blocked_leader, delayed, late)
+    result = shop.compute.remote(7)
+    time.sleep(1)
+    with pytest.raises(rayrdma.UnknownCall, match="may have finished before it could be cancelled"):
+        cancel(shop, "compute")
+    assert ray.get(result) == 7
 
 
 @pytest.mark.slow
