@@ -18,6 +18,7 @@ from rayrdma.replication.consensus.entries import Command, MemorySet, Outcome
 from rayrdma.replication.consensus.interface import (
     ACCEPT_STATE,
     CLASS_VERSION,
+    READ_MOMENT,
     REFUSE,
     TRANSACTION,
     UPGRADE,
@@ -28,6 +29,7 @@ from rayrdma.replication.consensus.interface import (
     StateTooLarge,
 )
 from rayrdma.replication.consensus.sessions import replaced
+from rayrdma.replication.executor.apparent_writes import seems_to_write
 from rayrdma.replication.executor.auditor import Host
 from rayrdma.replication.executor.check_policy import CHEAP_CHECK_BYTES, is_cheap
 from rayrdma.replication.executor.commands import (
@@ -49,6 +51,7 @@ from rayrdma.replication.executor.member_checks import (
     missing_module_refusal,
 )
 from rayrdma.replication.executor.old_moves import DIVERT_SESSION, replay_diversion
+from rayrdma.replication.executor.read_checks import ReadChecks
 from rayrdma.replication.executor.savepoint import Savepoint
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.pools.member_record import MemberRecord
@@ -93,7 +96,7 @@ class PoolExecutor(Executor):
         self._checks = MemberChecks(pool)
         self._methods: dict[tuple[str, str], MethodInfo] = {}  # by class key and method
         self._limit = 0  # until the first batch brings the real limit, assume that there is no memory for a move
-        self._read_counts: dict[str, int] = {}
+        self._read_checks = ReadChecks(self._fork)
         self._replayed_moment: Moment | None = None
         pool.on_removed = self._forget_member
         pool.guard = self
@@ -489,16 +492,32 @@ class PoolExecutor(Executor):
             and record.has_transacted
         ):
             return pack_exception(fatal_call_error(call_name(record.kind, called), reason, is_pooled=True))
-        calls = self._read_counts[record.key + called] = self._read_counts.get(record.key + called, 0) + 1
+        key = record.key + called
+        if refused := self._read_checks.known_refusal(key):
+            return pool.call(REFUSE, refused, READ_MOMENT)
         refused_before = pool.refused_reads
-        is_dry_run = calls.bit_count() == 1 and self.is_cheap(actor_id)
+        is_dry_run = self._read_checks.is_due(key) and self._waits_for_dry_run(record, called, arguments)
         result = pool.read(method, arguments, is_dry_run)
         if self._step_down_error is not None:
             raise self._step_down_error
-        # After a refusal, reset the call count so that the next call is checked too.
         if pool.refused_reads > refused_before:
-            self._read_counts[record.key + called] = 0
+            self._read_checks.on_refused(key)
         return self._unless_thread_is_left(actor_id, result) if self._execution.has_started_thread else result
+
+    def _waits_for_dry_run(self, record: MemberRecord, method: str, arguments: bytes) -> bool:
+        """Return whether a due read must wait for its dry run. Otherwise start that in the background, if possible."""
+        pool = self._pool
+        if self.is_cheap(record.origin):
+            return True
+        pooled = pool.classes[record.key]
+        if pooled.ready_made or not pooled.methods.get(method) or record.origin in pool.markers.suspects:
+            return False
+        # A member that is not loaded cannot be inspected, and loading it takes a comparable time anyway.
+        if (member := pool.loaded.get(record.origin)) is None or seems_to_write(member.value, method):
+            return True
+        member.use_modules()
+        self._read_checks.check_in_background(record.key + method, partial(member.try_read, method, arguments))
+        return False
 
     def _read_error(self, method: str, arguments: bytes) -> Exception | None:
         actor_id = load(arguments)[0][0] if method == EXPORT_MEMBER else method.rpartition("@")[2]

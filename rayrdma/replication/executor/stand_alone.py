@@ -37,6 +37,7 @@ from rayrdma.replication.consensus.sessions import Sessions, replaced
 from rayrdma.replication.consensus.snapshots import RENEWAL_SIZE_FACTOR
 from rayrdma.replication.coroutines.image import Image
 from rayrdma.replication.executor import check_policy
+from rayrdma.replication.executor.apparent_writes import seems_to_write
 from rayrdma.replication.executor.auditor import Host
 from rayrdma.replication.executor.commands import (
     Actors,
@@ -49,6 +50,7 @@ from rayrdma.replication.executor.commands import (
 from rayrdma.replication.executor.deferred_digest import digest_with_cost
 from rayrdma.replication.executor.executor import Executor, estimate_lifetime_ns
 from rayrdma.replication.executor.old_moves import CATCH_UP, replay_catch_up
+from rayrdma.replication.executor.read_checks import ReadChecks
 from rayrdma.replication.executor.savepoint import Saved, Savepoint
 from rayrdma.replication.executor.trial import copy_for_trial, reproduces
 from rayrdma.replication.inspection.calls import read_calls
@@ -129,7 +131,7 @@ class StandAloneExecutor(Executor):
         self._methods: dict[str, tuple[MethodInfo, Actors]] = {}
         self._cost = 0  # the last savepoint's `copy_cost`
         self._is_cheap: bool | None = None  # None until that is measured for the current state
-        self._read_counts: dict[str, int] = {}
+        self._read_checks = ReadChecks(self._fork)
         self._saved: SavedState | None = None  # the current state, if it was pickled for the log after the last command
         self._at_least: tuple[int, int] = 0, 0  # a size that the state was found to reach, and until when to assume so
         if host.checked_methods:
@@ -297,6 +299,7 @@ class StandAloneExecutor(Executor):
     def restore_extra_state(self, data: bytes) -> None:
         super().restore_extra_state(data)
         self._methods = {}
+        self._read_checks = ReadChecks(self._fork)  # the snapshot may have another version of the class
         self._on_changed()
         self._cost_expiry_ns = 0
 
@@ -372,6 +375,7 @@ class StandAloneExecutor(Executor):
 
     def _on_upgrade_replayed(self) -> None:
         self._methods = {}
+        self._read_checks = ReadChecks(self._fork)
         self.forget_findings("")
         self.copied_bytes = {}
 
@@ -482,9 +486,10 @@ class StandAloneExecutor(Executor):
             return self._inspect(method, arguments)
         if self.verifier.differences and method != CLASS_VERSION and (error := self.divergence_error(ITSELF)):
             return pack_exception(error)
-        calls = self._read_counts[method] = self._read_counts.get(method, 0) + 1
-        if calls.bit_count() == 1 and self.is_cheap(""):  # a method may change the state only sometimes
-            result = self._read_after_dry_run(method, arguments)
+        if refused := self._read_checks.known_refusal(method):
+            return self.machine.call(REFUSE, refused, READ_MOMENT)
+        if self._read_checks.is_due(method):
+            result = self._checked_read(method, arguments)
         else:
             result = self.machine.call(method, arguments, READ_MOMENT)
         return self._unless_thread_is_left("", result) if self._execution.has_started_thread else result
@@ -495,11 +500,20 @@ class StandAloneExecutor(Executor):
         with self.machine.method_context(READ_MOMENT):  # a retained result loads as it would in a method
             return read_calls(getattr(self.machine, "scheduler", None), arguments)
 
+    def _checked_read(self, method: str, arguments: bytes) -> bytes:
+        machine = self.machine
+        is_users = self.is_user_actor("") and is_marked_read_only(self.actor_class(), method)
+        if self.is_cheap("") or (is_users and seems_to_write(machine.value, method)):
+            return self._read_after_dry_run(method, arguments)
+        if is_users:
+            self._read_checks.check_in_background(method, partial(machine.try_read, method, arguments))
+        return machine.call(method, arguments, READ_MOMENT)
+
     def _read_after_dry_run(self, method: str, arguments: bytes) -> bytes:
         self._execution.read_answers = {}
         try:
             if refused := self.machine.try_read(method, arguments):
-                self._read_counts[method] = 0
+                self._read_checks.on_refused(method)
                 return self.machine.call(REFUSE, refused, READ_MOMENT)
             return self.machine.call(method, arguments, READ_MOMENT)
         finally:

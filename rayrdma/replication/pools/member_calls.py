@@ -38,6 +38,8 @@ SLOW_CALL_NS = 100_000_000
 """The duration above which a call counts towards `MAX_CONSECUTIVE_SLOW_CALLS`."""
 MAX_CONSECUTIVE_SLOW_CALLS = 3
 """A member without its own ``call_deadline`` is moved out of its pool after this many consecutive slow calls."""
+DRY_RUN_S_PER_BYTE = 3e-6
+"""An upper bound on the time that a dry run takes to copy and compare a state of small objects."""
 
 
 class MemberCalls(MemberTable):
@@ -194,7 +196,7 @@ class MemberCalls(MemberTable):
                 return read_state(member.value, arguments)
             self.mark_call(record, called, arguments)
             member.use_modules()
-            if dry_run and not pooled.ready_made and (refusal := member.try_read(called, arguments)):
+            if dry_run and not pooled.ready_made and (refusal := self._try_read(member, called, arguments)):
                 self.refused_reads += 1
                 return member.call(REFUSE, refusal, READ_MOMENT)
             return member.call(called, arguments, READ_MOMENT)
@@ -206,3 +208,12 @@ class MemberCalls(MemberTable):
             return pack_exception(NotHere())
         finally:
             self.end_call()
+
+    def _try_read(self, member: Member, method: str, arguments: bytes) -> bytes:
+        """Give a read its dry run. The time for copying a large state does not count against the member's deadline."""
+        record = member.record
+        copying_s = DRY_RUN_S_PER_BYTE * record.size
+        self.markers.start_call(record.origin, method, self.deadline(record, method) + int(copying_s), arguments)
+        refusal = member.try_read(method, arguments)
+        self.mark_call(record, method, arguments)
+        return refusal

@@ -12,6 +12,7 @@ from rayrdma.replication.executor import deferred_digest
 from rayrdma.replication.executor.deferred_digest import DeferredDigest
 from rayrdma.replication.executor.executor import Executor
 from rayrdma.replication.executor.follower_trials import FollowerTrials
+from rayrdma.replication.executor.read_checks import ReadChecks
 from rayrdma.replication.executor.savepoint import Savepoint
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.testing import SimulatedCluster
@@ -93,6 +94,7 @@ def test_the_leader_neither_copies_nor_digests_a_costly_state_for_a_call(monkeyp
     with SimulatedCluster(storage=False) as cluster:
         actor = filled(cluster, options, has_set=True)
         savepoints, dry_runs = spy(monkeypatch, Savepoint, "__init__"), spy(monkeypatch, ActorMachine, "try_read")
+        monkeypatch.setattr(ReadChecks, "check_in_background", lambda *args: None)  # no caller waits for a fork
         outcomes = spy(monkeypatch, Executor, "_with_sample")
         for _ in range(2):
             for _ in range(4):

@@ -1,0 +1,87 @@
+"""A read that changes the state is refused at any size."""
+
+import collections
+import dataclasses
+import operator
+
+import pytest
+
+import rayrdma
+from rayrdma.replication.executor.apparent_writes import seems_to_write
+
+each_kind = pytest.mark.parametrize("options", [{}, {"pool": "pool"}], ids=["stand-alone", "pooled"])
+
+
+@dataclasses.dataclass
+class Record:
+    number: int
+
+    def touch(self):
+        self.number += 1
+
+
+class Vocabulary:
+    def __init__(self, size=2000):
+        self.records = [*map(Record, range(size))]
+        self.ids, self.stock = {}, collections.defaultdict(int)
+
+    @rayrdma.read
+    def id_of(self, word):
+        return self.ids.setdefault(word, len(self.ids))
+
+    @rayrdma.read
+    def count(self, item):
+        return self.stock[item]
+
+    @rayrdma.read
+    def visit(self, index):
+        self.records[index].touch()
+
+    @rayrdma.read
+    def hide(self, word):
+        operator.setitem(self.ids, word, 0)
+
+    @rayrdma.read
+    def get(self, index):
+        return self.records[index].number
+
+    @rayrdma.read
+    def page(self, start):
+        numbers = []
+        places = {}
+        for index in range(start, start + 2):
+            numbers.append(self.records[index].number)
+            places[index] = len(numbers)
+        return numbers
+
+    @rayrdma.read
+    def keys(self):
+        return [*self.ids, *self.stock]
+
+
+@pytest.mark.sampled
+@each_kind
+def test_a_read_that_changes_a_costly_state_is_refused_and_changes_nothing(simulated_cluster, options):
+    words = rayrdma.replicated(**options)(Vocabulary).options(name="words").remote()
+    for method, argument in (words.id_of, "cat"), (words.id_of, "dog"), (words.count, "pear"), (words.visit, 7):
+        with pytest.raises(rayrdma.UsageError, match="is read-only but changes Vocabulary"):
+            method(argument)
+    assert (words.keys(), words.get(7)) == ([], 7)
+
+
+@pytest.mark.sampled
+@each_kind
+def test_a_fork_finds_a_change_that_the_code_does_not_show(simulated_cluster, options):
+    words = rayrdma.replicated(**options)(Vocabulary).options(name="words").remote()
+    assert words.get(0) == 0
+    simulated_cluster.advance(5)
+    words.hide("cat")
+    simulated_cluster.advance(5)
+    with pytest.raises(rayrdma.UsageError, match=r"hide is read-only but changes Vocabulary\.ids"):
+        words.hide("dog")
+    rayrdma.stop_actor(words, delete=True)  # its leader still has the first change
+
+
+def test_only_a_read_that_may_write_makes_its_caller_wait():
+    suspects = {name for name in ("id_of", "count", "visit", "get", "page") if seems_to_write(Vocabulary(3), name)}
+    assert suspects == {"id_of", "count", "visit"}
