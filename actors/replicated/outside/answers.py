@@ -13,8 +13,9 @@ from rayrdma.replication.serde.array_arguments import RESULT_REDUCERS
 from rayrdma.replication.serde.calls import pack_exception, unpack
 from rayrdma.replication.serde.inputs import with_inputs
 from rayrdma.replication.serde.pickling import Reduced
+from rayrdma.replication.serde.plain_errors import is_plain, plain_error
 from rayrdma.replication.serde.references import noting_pending
-from rayrdma.replication.serde.values import dump
+from rayrdma.replication.serde.values import dump, load_own
 
 
 class NotReady(Exception):
@@ -55,6 +56,10 @@ def pack_results(refs: Sequence[ray.ObjectRef], timeout: float | None) -> bytes:
 
 def failure(error: BaseException) -> bytes:
     """Return the answer of a call that has failed."""
+    if isinstance(error, RayTaskError) and error.cause is not None and not is_plain(error.cause):
+        cause = load_own(dump(plain_error(error.cause), "the error"))
+        # An error that also has its cause's class keeps the task's traceback only in its text.
+        error = RayTaskError("a task", str(error), cause).as_instanceof_cause()
     return pack_exception(error.with_traceback(None))
 
 

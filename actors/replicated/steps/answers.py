@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import inspect
 import traceback
-from collections.abc import Mapping
-from contextlib import suppress
 from typing import Any
 
 from rayrdma.model.errors import UsageError
@@ -13,8 +11,9 @@ from rayrdma.replication.blobs.blob import NewBlob
 from rayrdma.replication.serde.array_arguments import RESULT_REDUCERS
 from rayrdma.replication.serde.calls import MethodError, Raised, pack_exception
 from rayrdma.replication.serde.pickling import Reduced, recreate_exception
+from rayrdma.replication.serde.plain_errors import plain_error
 from rayrdma.replication.serde.tracebacks import STEP_HEADING, error_text
-from rayrdma.replication.serde.values import dump, load_own
+from rayrdma.replication.serde.values import dump
 
 MAX_RESULT_BYTES = 256 << 20
 """The size limit of a pickled result. Every replica, every log copy and the storage get that result."""
@@ -64,44 +63,12 @@ def _pack_with_traceback(name: str, error: BaseException) -> bytes:
     if not isinstance(error, Exception):  # in the method, it would be taken for a signal or a cancellation
         error = RuntimeError(f"the step {name} raised {error!r}")
     text = error_text(error)
-    noted = Reduced(with_note, _loadable_error(error), note)
+    noted = Reduced(with_note, plain_error(error), note)
     return dump(Raised(text, dump(noted, text)), text)
 
 
-def _loadable_error(error: Exception) -> Any:
-    if _is_copyable(error):
-        return error
-    # The errors of network clients often hold a connection, and the method must still be able to catch them by class.
-    attributes = {name: _copyable_part(value) for name, value in vars(error).items()}
-    stripped = Reduced(rebuild_error, type(error), _copyable_part(error.args), attributes)
-    return stripped if _is_copyable(stripped) else MethodError(error_text(error))
-
-
-def _copyable_part(value: Any) -> Any:
-    """Return as much of a value as can be copied, or None."""
-    if _is_copyable(value):
-        return value
-    if isinstance(value, Exception):  # as in an ExceptionGroup
-        return _loadable_error(value)
-    if isinstance(value, list):
-        return [*map(_copyable_part, value)]
-    if isinstance(value, tuple):
-        return getattr(value, "_make", tuple)(map(_copyable_part, value))
-    # A read-only view of headers cannot be pickled, but its copy can, and ignores the case of names as well.
-    if isinstance(value, Mapping) and hasattr(value, "copy") and _is_copyable(copied := value.copy()):
-        return copied
-    return None
-
-
-def _is_copyable(value: Any) -> bool:
-    with suppress(Exception):
-        load_own(dump(value, "it"))
-        return True
-    return False
-
-
 def rebuild_error(kind: type[Exception], args: tuple[Any, ...], attributes: dict[str, Any]) -> BaseException:
-    """Return an exception with these parts. Stored pickles name this function."""
+    """Return an exception with these parts. The stored pickles of releases up to 0.5.0 name this function."""
     error = recreate_exception(kind, args)
     vars(error).update(attributes)
     return error

@@ -18,7 +18,7 @@ from rayrdma.replication.serde.script_classes import SCRIPT_MODULES
 from rayrdma.replication.serde.state_parts import LOCK_TYPES
 from rayrdma.replication.serde.views import VIEW_TYPES, reduce_view
 
-_DATA_PACKAGES = frozenset(
+DATA_PACKAGES = frozenset(
     {"array", "collections", "datetime", "decimal", "fractions", "logging", "numpy", "pathlib", "random", "re"}
     | {"operator", "types", "uuid", "zoneinfo"}
 )
@@ -67,7 +67,7 @@ class _PlainPickler(pickle.Pickler):
             return object, ()
         if kind in VIEW_TYPES:
             return reduce_view(part)
-        is_data = kind.__module__.partition(".")[0] in _DATA_PACKAGES and kind.__name__ != "memmap"
+        is_data = kind.__module__.partition(".")[0] in DATA_PACKAGES and kind.__name__ != "memmap"
         if not is_data and (is_of_library(kind) or _may_hold_handle(kind) or _is_built_from_objects(part)):
             raise TypeError
         return NotImplemented
