@@ -33,11 +33,13 @@ def ls(
         str, typer.Argument(envvar=STORAGE_PATH_ENV, help="The storage path: a directory or a bucket URI.")
     ],
     as_json: AsJson = False,
-    check: Annotated[bool, typer.Option("--check", help="Exit with code 69 if an actor cannot be opened.")] = False,
+    check: Annotated[
+        bool, typer.Option("--check", help="Replay each actor, and exit with code 69 if one cannot be opened here.")
+    ] = False,
 ) -> int:
-    """List the actors in a storage path, and report each one that cannot be opened here.
+    """List the actors in a storage path, and report damaged files. Like backup and restore, this needs no Ray.
 
-    This replays the stored calls, so it runs the actors' code. Like backup, restore and accept-replay, it needs no Ray.
+    Only --check runs the actors' code. It imports their modules, and replays their calls without a network.
     """
     from rayrdma.actors.replicated.persistence.backups import list_stored_actors  # imported late: slow to import
     from rayrdma.storage.paths import display_path
@@ -56,7 +58,7 @@ def ls(
         if len(found) > MAX_LISTED_ACTORS:
             console.print(f"{len(found):,} actors in total; use --json to list them all")
 
-    print_command_result(found := list_stored_actors(path), as_json, show)
+    print_command_result(found := list_stored_actors(path, check), as_json, show)
     return EnvironmentProblem.exit_code if check and any(stored.trouble for stored in found) else 0
 
 

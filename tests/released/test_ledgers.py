@@ -28,7 +28,7 @@ def restore_backups(storage):
 @pytest.mark.parametrize("fill", [copy_storage, restore_backups])
 def test_ls_finds_every_actor_intact(tmp_path, fill):
     fill(tmp_path / "storage")
-    found = {each.name: each.trouble for each in list_stored_actors(str(tmp_path / "storage"))}
+    found = {each.name: each.trouble for each in list_stored_actors(str(tmp_path / "storage"), check=True)}
     assert found == dict.fromkeys((*NAMES, "rayrdma.pool.default"), "")
 
 

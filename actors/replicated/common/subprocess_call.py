@@ -110,6 +110,11 @@ def _aborted(step: str, outcome: str) -> StepAborted:
     return message
 
 
+def is_child() -> bool:
+    """Return whether this is a real process of `call_in_subprocess`, which ends with its function."""
+    return _step_file is not None
+
+
 def begin_step(what: str, timeout_s: float) -> None:
     """Name the next step of a function that runs under `call_in_subprocess`, and set its time limit.
 

@@ -18,7 +18,11 @@ from pathlib import Path
 
 import msgspec
 
-from rayrdma.actors.replicated.persistence.interrupted_moves import read_current_members, was_stopped
+from rayrdma.actors.replicated.persistence.interrupted_moves import (
+    list_current_members,
+    read_current_members,
+    was_stopped,
+)
 from rayrdma.actors.replicated.persistence.pool_replay import (
     POOL_NAME_PATTERN,
     POOL_NAME_PREFIX,
@@ -70,7 +74,7 @@ class StoredActor(msgspec.Struct, frozen=True):
         kind: the name of the actor's class.
         seen: when a cluster that owned the actor last wrote a heartbeat, in seconds since 1970; 0 if none has.
         host: the host that wrote that heartbeat.
-        trouble: why the actor cannot be restored; empty if it can.
+        trouble: why the actor cannot be restored; empty if no reason was found.
     """
 
     name: str
@@ -97,17 +101,20 @@ class Backup(Record, frozen=True):
 _read_backup: Callable[[bytes], Backup] = record_decoder(Backup)
 
 
-def list_stored_actors(storage_path: str) -> list[StoredActor]:
-    """Return all actors in a storage path. Each is replayed in a subprocess, to check that it can be restored.
+def list_stored_actors(storage_path: str, check: bool = False) -> list[StoredActor]:
+    """Return all actors in a storage path, with any damage to their files.
 
+    Args:
+        check: whether to also replay each in a subprocess, to see if it can be restored. Only this runs stored code.
     Raises:
         UsageError: the storage path does not exist.
     """
     with ThreadPoolExecutor(min(MAX_PARALLEL_CHECKS, os.cpu_count() or 1)) as checks:
-        return [each for found in checks.map(_check_stored_actor, list_actor_paths(storage_path)) for each in found]
+        entries = checks.map(partial(_check_stored_actor, replays=check), list_actor_paths(storage_path))
+        return [each for found in entries for each in found]
 
 
-def _check_stored_actor(path: str) -> list[StoredActor]:
+def _check_stored_actor(path: str, replays: bool = False) -> list[StoredActor]:
     """Check the directory at ``path``, and return its entries for ``rayrdma ls``.
 
     A stand-alone actor has one entry, a pool has its own and one for each of its actors, and a stopped actor has none.
@@ -128,10 +135,13 @@ def _check_stored_actor(path: str) -> list[StoredActor]:
         found = StoredActor(description.name, description.kind, heartbeat.time, heartbeat.host)
         if (stored := _read_state(path, None)) is None:
             return []
-        if description.kind == POOL_KIND:
+        read_snapshot(stored.state)  # raises if a later release has stored it
+        if description.kind == POOL_KIND and replays:
             members = _check_members(path, stored)
-        else:
-            replay_in_subprocess(description.name, path, stored)
+        elif description.kind == POOL_KIND:
+            members = {name: (kind, "") for name, kind in list_current_members(path, stored).items()}
+        elif replays:
+            replay_in_subprocess(description.name, path, stored, is_check=True)
     except EnvironmentProblem as error:
         return [msgspec.structs.replace(found, trouble=str(error))]
     if description.kind == POOL_KIND and "" in members:
@@ -148,9 +158,9 @@ def _check_members(path: str, stored: StoredState) -> dict[str, tuple[str, str]]
     If the pool as a whole cannot be opened, its error is under the empty name.
     """
     try:
-        return read_current_members(path, stored, member_load_errors)
+        return read_current_members(path, stored, member_load_errors, is_check=True)
     except EnvironmentProblem as error:
-        names = read_current_members(path, stored, member_classes, verify=False)
+        names = list_current_members(path, stored)
         return {
             "": (POOL_KIND, str(error)),
             **{name: (kind, "its pool cannot be opened") for name, kind in names.items()},
@@ -163,7 +173,8 @@ def stored_actor_names(storage_path: str) -> list[str]:
     for path in list_actor_paths(storage_path):
         with suppress(EnvironmentProblem):  # skip a damaged actor, which `rayrdma ls` reports
             if (description := read_description(path)) is not None:
-                names += [description.name, *(_current_member_names(path) if description.kind == POOL_KIND else ())]
+                stored = read_stored_state(path) if description.kind == POOL_KIND else None
+                names += [description.name, *(() if stored is None else list_current_members(path, stored))]
     return names
 
 

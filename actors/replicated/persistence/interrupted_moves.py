@@ -19,6 +19,7 @@ from functools import partial
 from typing import TypeVar
 
 from rayrdma.actors.replicated.code.importer import BundleImporter, make_pool_class_loader
+from rayrdma.actors.replicated.persistence.pool_listing import list_members
 from rayrdma.actors.replicated.persistence.pool_replay import call_on_stored_pool, read_stored_state
 from rayrdma.actors.replicated.persistence.records import check_no_live_owner, read_description, read_snapshot
 from rayrdma.model.errors import EnvironmentProblem
@@ -103,10 +104,25 @@ def delete_stored_copy(name: str, path: str, actor_id: str) -> None:
 
 
 def read_current_members(
-    pool_path: str, stored: StoredState, read: Callable[[Pool], dict[str, T]], verify: bool = True
+    pool_path: str,
+    stored: StoredState,
+    read: Callable[[Pool], dict[str, T]],
+    verify: bool = True,
+    is_check: bool = False,
 ) -> dict[str, T]:
     """Call `call_on_stored_pool` for a result by actor name, and omit the actors that have already left the pool."""
-    frozen, members = call_on_stored_pool(pool_path, stored, partial(_with_frozen_ids, read), verify)
+    frozen, members = call_on_stored_pool(pool_path, stored, partial(_with_frozen_ids, read), verify, is_check)
+    return _without_departed(pool_path, frozen, members)
+
+
+def list_current_members(pool_path: str, stored: StoredState) -> dict[str, str]:
+    """Return the class name of each actor that is still in a stored pool, by name. No stored code runs."""
+    records = list_members(stored)
+    frozen = {record.name: record.origin for record in records if record.leaves}
+    return _without_departed(pool_path, frozen, {record.name: record.kind for record in records})
+
+
+def _without_departed(pool_path: str, frozen: dict[str, str], members: dict[str, T]) -> dict[str, T]:
     for name in sorted(frozen.keys() & members.keys()):
         path = sibling_actor_path(pool_path, name)
         with suppress(EnvironmentProblem):  # without proof that the actor has left, its record counts

@@ -26,6 +26,7 @@ from rayrdma.actors.replicated.code.cross_version import (
 )
 from rayrdma.actors.replicated.code.importer import BundleImporter, make_pool_class_loader
 from rayrdma.actors.replicated.common.subprocess_call import StepAborted, begin_step, call_in_subprocess
+from rayrdma.actors.replicated.persistence.isolation import as_check, isolate_if_checking
 from rayrdma.actors.replicated.persistence.records import (
     PYTHON_VERSION,
     Description,
@@ -104,16 +105,21 @@ def read_stored_state(path: str) -> StoredState | None:
     return run_storage_steps(files, read_latest_state(sorted(files.execute(Epochs()), reverse=True)))
 
 
-def call_on_stored_pool(path: str, stored: StoredState, function: Callable[[Pool], T], verify: bool = True) -> T:
+def call_on_stored_pool(
+    path: str, stored: StoredState, function: Callable[[Pool], T], verify: bool = True, is_check: bool = False
+) -> T:
     """Replay a stored pool in a subprocess, call ``function`` on the pool there, and return the result.
 
     Args:
         verify: whether to check the replay against the acknowledged calls. Pass False if the function depends only on
             which actors exist, and not on their states.
+        is_check: as in `replay_in_subprocess`.
     Raises:
         EnvironmentProblem: the pool cannot be opened on this host.
     """
     on_pool = partial(_with_pool, function, stored, _pool_name(path), verify)
+    if is_check:
+        on_pool = partial(as_check, on_pool)
     try:
         snapshot = read_snapshot(stored.state)
         result = call_in_subprocess(on_pool, hash_seed=snapshot.hash_seed, optimize=snapshot.optimize)
@@ -186,7 +192,13 @@ def member_load_errors(pool: Pool) -> dict[str, tuple[str, str]]:
 
 
 def replay_in_subprocess(
-    name: str, path: str, stored: StoredState, accept: str = "", without: Sequence[str] = (), drops: bool = False
+    name: str,
+    path: str,
+    stored: StoredState,
+    accept: str = "",
+    without: Sequence[str] = (),
+    drops: bool = False,
+    is_check: bool = False,
 ) -> Snapshot:
     """Replay a stored actor or pool in a subprocess, and return the result as the first snapshot of a new epoch.
 
@@ -194,6 +206,7 @@ def replay_in_subprocess(
         accept: the name of an actor or of the pool whose replay may differ from the acknowledged calls; empty for none.
         without: the names of pooled actors to leave out.
         drops: whether to end the waiting calls and tasks of a stand-alone actor.
+        is_check: whether the result is discarded. The replayed calls then have no network, so they repeat no effect.
     Raises:
         EnvironmentProblem: the replay fails on this host, or differs from the acknowledged calls.
     """
@@ -208,7 +221,8 @@ def replay_in_subprocess(
             result = call(partial(replay_pool, stored, name, accept, without, packs=False))
     else:
         imitates = snapshot.replays_differently()
-        result = call(partial(replay, shape_for(NO_LIMIT), stored, name, bool(accept), drops, avoids_tail=imitates))
+        run = partial(replay, shape_for(NO_LIMIT), stored, name, bool(accept), drops, avoids_tail=imitates)
+        result = call(partial(as_check, run) if is_check else run)
         if imitates and not isinstance(result, str):  # the replicas imitate nothing when they load the result
             result = call(partial(check_opens, result, name), optimize=None) or result
     if isinstance(result, str):
@@ -311,6 +325,7 @@ def _replay_batches(
     pool.may_pickle = False
     pool.markers.suspects = dict.fromkeys(withheld, "its replay differs")
     replayed = start_replay(pool, POOL_SHAPE, snapshot)
+    isolate_if_checking(partial(_import_classes, pool))
     unavailable = [record for record in pool.records.values() if record.deferred]
     for record in unavailable:
         if record.outcomes and is_accepted(record):
@@ -332,6 +347,12 @@ def _replay_batches(
             code = msgspec.structs.replace(read_code(pooled.code), kind=dumps(pool.load(pooled.code, False)))
             pool.classes[key] = msgspec.structs.replace(pooled, code=ENCODE(code))
     return pool, replayed
+
+
+def _import_classes(pool: Pool) -> None:
+    for pooled in pool.classes.values():
+        with suppress(Exception):  # loading a member of that class reports the error
+            pool.load(pooled.code, False)
 
 
 def _accept_withheld(pool: Pool, record: MemberRecord) -> None:

@@ -27,6 +27,7 @@ from rayrdma.actors.replicated.code.cross_version import (
 )
 from rayrdma.actors.replicated.code.importer import BundleImporter, make_class_loader
 from rayrdma.actors.replicated.common.subprocess_call import begin_step
+from rayrdma.actors.replicated.persistence.isolation import isolate_if_checking
 from rayrdma.actors.replicated.persistence.records import PYTHON_RELEASE, PYTHON_VERSION, Snapshot, read_snapshot
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.blobs.blob import blob_in_heap
@@ -208,6 +209,7 @@ def _initial_machine(modules: BundleImporter, snapshot: Snapshot, name: str, dro
     machine = (AtomicMachine if snapshot.atomic else DroppingMachine if drops else RestoringMachine)(
         None, lambda: snapshot.python != PYTHON_VERSION, make_class_loader(modules, snapshot.code)
     )
+    isolate_if_checking(partial(_import_class, snapshot))
     machine.identity = identity_of(snapshot.origin, name, "")
     if isinstance(machine, RestoringMachine):
         machine.is_other_release = snapshot.python_release != PYTHON_RELEASE
@@ -221,6 +223,12 @@ def _initial_machine(modules: BundleImporter, snapshot: Snapshot, name: str, dro
     # can be loaded. A load error is then the call's result, not a sign that this host lacks a module.
     machine.arguments_checked = bool(snapshot.origin)
     return machine
+
+
+def _import_class(snapshot: Snapshot) -> None:
+    if snapshot.python == PYTHON_VERSION:
+        with suppress(Exception):  # loading the state reports the error
+            cloudpickle.loads(snapshot.code.kind)
 
 
 def _placeholder(cls: type) -> object:

@@ -159,7 +159,7 @@ class StatusReporter:
             failure for actor_id, record in records.items() for failure in local_failures(actor_id, record.name)
         ]
         withheld = [record.name for record in records.values() if record.outcomes] if self._supervisor.is_leader else []
-        cause = "its stored calls could not be replayed here, so it refuses calls; `rayrdma ls` shows why"
+        cause = "its stored calls could not be replayed here, so it refuses calls; `rayrdma ls --check` shows why"
         return failures + [Failure("restore", cause, os.getpid(), name) for name in withheld]
 
     def _measure(self, sessions: Sessions, machine: ActorMachine | Pool, member: str) -> None:

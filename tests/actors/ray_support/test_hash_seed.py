@@ -51,7 +51,7 @@ def test_the_seed_survives_restarts_and_a_restore(world, pool):
         "start_replay",
         lambda *args: replayed.append(os.environ[VARIABLE]) or start_replay(*args),
     )
-    assert not any(each.trouble for each in backups.list_stored_actors(str(world.disk.path)))
+    assert not any(each.trouble for each in backups.list_stored_actors(str(world.disk.path), check=True))
     assert Tally.options(name="tally", storage_path=world.disk.path, pool=pool, get_if_exists=True).remote().add() == 3
     time.sleep(1)
     assert seeds(world) == {seed}

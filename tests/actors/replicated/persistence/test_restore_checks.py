@@ -127,7 +127,7 @@ class Cluster:
         return main([*words, "--storage-path", self.path])
 
     def troubles(self):
-        return {each.name: each.trouble for each in list_stored_actors(self.path) if each.trouble}
+        return {each.name: each.trouble for each in list_stored_actors(self.path, check=True) if each.trouble}
 
 
 @pytest.fixture(params=["stand-alone", "pooled"])
@@ -374,7 +374,7 @@ def test_ls_imports_nothing_from_the_working_directory(cluster, tmp_path):
     with cluster.run():
         pass
     (tmp_path / "cloudpickle.py").write_text("raise SystemExit('imported from the working directory')")
-    program = [sys.executable, "-P", "-m", "rayrdma", "ls", cluster.path, "--json"]
+    program = [sys.executable, "-P", "-m", "rayrdma", "ls", cluster.path, "--check", "--json"]
     environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[4])}
     listed = subprocess.run(program, cwd=tmp_path, env=environment, capture_output=True, check=True).stdout
     assert [(each["name"], each["trouble"]) for each in json.loads(listed)] == [("ledger", "")]

@@ -1,0 +1,58 @@
+"""Listing the stored actors runs none of their code, and a check repeats no effect."""
+
+import socket
+from functools import partial
+
+import pytest
+
+import rayrdma
+from rayrdma.actors.replicated.common.subprocess_call import call_in_subprocess
+from rayrdma.actors.replicated.persistence import backups
+from rayrdma.actors.replicated.persistence.isolation import as_check, isolate_if_checking
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.storage.paths import list_actor_paths
+
+
+class Ledger:
+    def __init__(self):
+        self.rows = []
+
+    def insert(self, row):
+        self.rows.append(row)
+
+
+def test_a_listing_finds_the_members_of_a_pool_and_loads_no_actor(world, monkeypatch):
+    path = str(world.disk.path)
+    actors = {
+        name: rayrdma.replicated(Ledger).options(name=name, pool=pool, storage_path=path).remote()
+        for name, pool in {"alone": None, "kept": "books", "stopped": "books"}.items()
+    }
+    for actor in actors.values():
+        actor.insert(1)
+    rayrdma.stop_actor(actors["stopped"], delete=True)
+    world.lose_power()
+    monkeypatch.setattr(ActorMachine, "__init__", None)
+    found = [
+        (each.name, each.trouble) for place in list_actor_paths(path) for each in backups._check_stored_actor(place)
+    ]
+    assert sorted(found) == [("alone", ""), ("kept", ""), ("rayrdma.pool.books", "")]
+
+
+def send_from_a_check(address):
+    opened = []
+    isolate_if_checking(lambda: opened.append(socket.create_connection(address)))
+    refused = 0
+    for effect in lambda: opened[0].send(b"row"), lambda: socket.create_connection(address):
+        try:
+            effect()
+        except OSError:
+            refused += 1
+    return refused
+
+
+@pytest.mark.live
+def test_a_check_can_use_neither_a_new_connection_nor_one_from_an_import():
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        assert call_in_subprocess(partial(as_check, partial(send_from_a_check, server.getsockname()))) == 2
+        with server.accept()[0] as connection:
+            assert connection.recv(3) == b""
