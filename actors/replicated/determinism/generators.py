@@ -20,9 +20,9 @@ from rayrdma.actors.replicated.determinism.in_place import Wrap, redirect_lookup
 from rayrdma.actors.replicated.determinism.patches import Patch
 from rayrdma.actors.replicated.determinism.seeded import forget_generator, keep_generator, seeded_generators
 from rayrdma.actors.replicated.determinism.sources import RANDOM_CALLERS, has_own_sources, sources_of
+from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import READ_MOMENT
 from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.refusals import warn_safely
 from rayrdma.replication.state_machine.context import MethodContext, current_context, forget_context
 
 
@@ -58,9 +58,9 @@ def _generator(context: MethodContext, library: str) -> Any:
     sources = sources_of(context)
     if (generator := sources.generators.get(library)) is None:
         if kept is not None:
-            warn_safely(
-                f"a read-only method of {type(context.value).__name__} ignores the actor's seed for {library}, because "
-                "drawing from that sequence changes the state; remove @rayrdma.read from the method"
+            raise UsageError(
+                f"a read-only method of {type(context.value).__name__} cannot draw from {library}, which the actor has "
+                "seeded, because that changes the state; remove @rayrdma.read from the method"
             )
         generator = sources.generators[library] = _LIBRARIES[library].create(sources.seed(library))
     return generator

@@ -6,7 +6,7 @@ from contextlib import suppress
 from copy import copy
 from typing import Any
 
-from rayrdma.replication.serde.refusals import warn_safely
+from rayrdma.replication.serde.refusals import report_loss
 
 ATTRIBUTE = "_rayrdma_generators"
 """The instance attribute that holds the seeded generators, by library. Stored states contain this name."""
@@ -21,7 +21,7 @@ def seeded_generators(value: Any) -> dict[str, Any]:
 
 
 def keep_generator(value: Any, library: str, generator: Any) -> bool:
-    """Store a seeded generator in an actor. If its copies would lose the generator, warn and return False instead."""
+    """Store a seeded generator in an actor. If its copies would lose the generator, report that and return False."""
     if generators := seeded_generators(value):
         generators[library] = generator
         return True
@@ -31,9 +31,11 @@ def keep_generator(value: Any, library: str, generator: Any) -> bool:
             return True
     with suppress(AttributeError):
         object.__delattr__(value, ATTRIBUTE)
-    warn_seed_is_lost(
-        value, library, "its __slots__ or __getstate__ leave no place for it; keep a seeded generator in an attribute"
+    message = (
+        f"{type(value).__name__} seeds {library} for the current call only, because its __slots__ or __getstate__ "
+        "leave no place for it; keep a seeded generator in an attribute"
     )
+    report_loss(message, message)
     return False
 
 
@@ -41,8 +43,3 @@ def forget_generator(value: Any, library: str) -> None:
     """Remove a seeded generator from an actor, whose later calls then draw from the log again."""
     if (generators := seeded_generators(value)).pop(library, None) is not None and not generators:
         object.__delattr__(value, ATTRIBUTE)
-
-
-def warn_seed_is_lost(value: Any, library: str, reason: str) -> None:
-    """Warn that a seed has no effect on later calls. Released programs must keep running, so this is no error."""
-    warn_safely(f"{type(value).__name__} seeds {library} for the current call only, because {reason}")

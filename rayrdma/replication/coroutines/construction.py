@@ -15,7 +15,7 @@ from rayrdma.model.regions import ENCODE
 from rayrdma.replication.coroutines.call_table import CallTable
 from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.coroutines.image import Image, record_loop, with_origins
-from rayrdma.replication.serde.awaitables import warn_if_variables_are_lost
+from rayrdma.replication.serde.awaitables import user_variables
 from rayrdma.replication.serde.state import dump_with_code
 from rayrdma.replication.state_machine.snapshot_format import join_snapshot
 
@@ -58,7 +58,11 @@ class ConstructionLoop(ReplicatedLoop):
         """
         roots = [task for task in self.tasks.values() if not task._must_cancel]  # type: ignore[attr-defined]
         for task in roots:
-            warn_if_variables_are_lost(f"the task {task.label}", task.context, self._ambient)
+            if names := sorted(user_variables(task.context, self._ambient).keys() - {"decimal_context"}):
+                raise UsageError(
+                    f"the task {task.label} of {type(value).__name__}.__init__ would not see the context variable "
+                    f"{names[0]} in the replicas; pass it as an argument"
+                )
             try:
                 if task.origin is None:
                     raise TypeError("it is not a call of an async def function")

@@ -16,6 +16,7 @@ from rayrdma.replication.executor.commands import (
     watch_class,
 )
 from rayrdma.replication.serde.calls import error_in, pack, raised_in
+from rayrdma.replication.serde.refusals import watch_losses
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
 from rayrdma.replication.state_machine.outcomes import LOOP_COMMANDS, StateDigester
 
@@ -79,6 +80,7 @@ class Savepoint(Generic[S]):
         # These are sent again until the repair, and each attempt would repeat their I/O.
         if self._before.error and (info.method in LOOP_COMMANDS or info.method.startswith(OUTBOX_PREFIX)):
             raise refusal(still_uncopyable(self._class, info.method, self._before.error))
+        self._check_losses = watch_losses()  # after the save, which has reported those that the state already has
         self._check_class = watch_class(self._class, info, can_roll_back=True) if watches_class else None
 
     def check(self, result: bytes) -> None:
@@ -97,7 +99,10 @@ class Savepoint(Generic[S]):
         try:
             if self._check_class is not None:
                 self._check_class()
-            return self._subject.check_state(self._command, self._before, self._by_state)
+            try:
+                return self._subject.check_state(self._command, self._before, self._by_state)
+            finally:  # a call that is refused for another reason must not make its loss count as known
+                self._check_losses()
         except UsageError as error:
             explain = still_uncopyable if self._before.error else not_executed
             raise refusal(explain(self._class, self._info.method, error)) from None

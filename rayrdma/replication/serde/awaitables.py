@@ -18,7 +18,7 @@ from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop, Timer
 from rayrdma.replication.coroutines.event_loop.origins import Origin
 from rayrdma.replication.coroutines.event_loop.tasks import FinishedTask, Task, state_of
 from rayrdma.replication.serde.references import Reference
-from rayrdma.replication.serde.refusals import CannotKeep, warn_safely
+from rayrdma.replication.serde.refusals import CannotKeep, report_loss
 
 PRIMITIVE_TYPES = asyncio.Lock, asyncio.Event, asyncio.Condition, asyncio.Semaphore, asyncio.Queue, asyncio.Barrier
 LOOP_TYPES = asyncio.Future, ReplicatedLoop
@@ -119,7 +119,7 @@ def _reduce_future(future: Any) -> Any:
         if getattr(callback, "__qualname__", "") == "shield.<locals>._outer_done_callback":
             raise CannotKeep("it is an unfinished shield", "store the task, and shield it in the method that waits")
         if not is_waiter(callback):
-            warn_if_variables_are_lost("a future's callback", context)
+            report_lost_variables("a future's callback", context)
         elif not future.get_loop().runs_waiters_again and has_callbacks(outer_future(callback)):
             raise CannotKeep("a shield or gather that nobody awaits depends on it", "await that inside a task")
     name = future.get_name() if number and future.get_name() != f"Task-{number}" else None
@@ -166,10 +166,11 @@ def user_variables(context: Context, ambient: Context | None = None) -> dict[str
     return {each.name: value for each, value in found if ambient is None or ambient.get(each, ...) is not value}
 
 
-def warn_if_variables_are_lost(what: str, context: Context, ambient: Context | None = None) -> None:
-    """Warn if something that is pickled has context variables, which pickle cannot name."""
-    for name in user_variables(context, ambient).keys() - {"decimal_context"}:
-        warn_safely(f"{what} will not see the context variable {name} in other replicas; pass it as an argument")
+def report_lost_variables(what: str, context: Context) -> None:
+    """Report the context variables of something that is pickled, which pickle cannot name."""
+    for name in user_variables(context).keys() - {"decimal_context"}:
+        message = f"{what} will not see the context variable {name} in other replicas; pass it as an argument"
+        report_loss(message, message)
 
 
 def is_waiter(callback: Any) -> bool:

@@ -10,7 +10,7 @@ from functools import lru_cache
 from operator import attrgetter
 from typing import Any, TypeAlias
 
-from rayrdma.replication.serde.refusals import warn_safely
+from rayrdma.replication.serde.refusals import report_loss
 
 DECIMAL_ATTRIBUTE = "_rayrdma_decimal"
 """The instance attribute that holds the `Settings`, unless they are the default. Stored states contain this name."""
@@ -61,7 +61,7 @@ def kept_settings(value: Any) -> Settings | None:
 
 
 def keep_settings(value: Any, settings: Settings | None) -> None:
-    """Store settings in an actor's instance. If its copies would lose them, warn instead."""
+    """Store settings in an actor's instance. If its copies would lose them, report that instead."""
     if settings == kept_settings(value):
         return
     # Even the default settings must be stored if decimal.DefaultContext has others.
@@ -70,10 +70,11 @@ def keep_settings(value: Any, settings: Settings | None) -> None:
             object.__setattr__(value, DECIMAL_ATTRIBUTE, settings)
             if kept_settings(copy(value)) == settings:
                 return
-        warn_safely(
+        message = (
             f"{type(value).__name__} cannot keep its decimal context, because its __slots__ or __getstate__ leave no "
             "place for it; keep a Context in an attribute, and use it with decimal.localcontext"
         )
+        report_loss(message, message)
     with suppress(AttributeError):
         object.__delattr__(value, DECIMAL_ATTRIBUTE)
 

@@ -39,7 +39,7 @@ from rayrdma.replication.serde.pandas_objects import is_frame, is_pandas
 from rayrdma.replication.serde.paths import path_to
 from rayrdma.replication.serde.pickling import CloudPickler, Pickler, is_ordinary
 from rayrdma.replication.serde.plain_data import is_of_library
-from rayrdma.replication.serde.refusals import CannotKeep, LosesDetail, warn_safely
+from rayrdma.replication.serde.refusals import CannotKeep, LosesDetail, report_loss, warn_safely
 from rayrdma.replication.serde.registered import has_serializer
 from rayrdma.replication.serde.sentinels import (
     Name,
@@ -65,6 +65,9 @@ NewPickler = Callable[[Any, int], Any]
 """Creates a `Pickler` or a `CloudPickler`, given a file and a protocol."""
 PICKLERS: Sequence[NewPickler] = Pickler, CloudPickler
 PICKLED_TYPES: ContextVar[set[type]] = ContextVar("collects the classes in the states that are pickled")
+_REPEATED_FINALIZER = (
+    "its __del__ runs whenever one of its copies is discarded; clean up in the actor's __ray_shutdown__"
+)
 
 
 class _TooLarge(Exception):
@@ -159,9 +162,8 @@ class _Pass(dict[type, Reducer | None]):
 
     def _note_finalizer(self, reducer: Reducer | None, part: Any) -> Any:
         # It cannot be disarmed, because each copy may own something that only its finalizer frees.
-        loss = "its __del__ runs whenever one of its copies is discarded; clean up in the actor's __ray_shutdown__"
         if part is not self.instance and not type(part).__module__.startswith("rayrdma."):
-            self.losses.setdefault(loss, part)
+            self.losses.setdefault(_REPEATED_FINALIZER, part)
         return NotImplemented if reducer is None else reducer(part)
 
     def _reduce_part(self, reducer: Reducer, part: Any) -> Any:
@@ -188,7 +190,7 @@ class _Pass(dict[type, Reducer | None]):
             return NotImplemented
         if type(part) is object:
             return reduce_sentinel(part, name, self.actor_class)
-        # An instance of a user's class may get attributes later, so copies of a state must not share it. Warn instead,
+        # An instance of a user's class may get attributes later, so copies of a state must not share it. Report that,
         # but only if the state holds it: a script's pickle also contains the globals of its methods.
         if is_compared_by_identity(self.actor_class, name[1]) and path_to(part, self.instance):
             loss = f"it is {name[1]}, but its copy is another object; to compare with `is`, define {name[1]} = object()"
@@ -216,7 +218,7 @@ class _Pass(dict[type, Reducer | None]):
             self.checksums.append((array, checksum_of(array)))
             if (reduced := block.reduce(array)) is not NotImplemented:
                 return reduced
-            _warn_separated(f"an array ({type(array).__name__}, dtype {array.dtype})")
+            _report_separated(f"an array ({type(array).__name__}, dtype {array.dtype})", self.is_strict)
         if getattr(array, "__dict__", None) and not isinstance(array, sys.modules["numpy"].memmap):
             return self._reduce_part(partial(reduce_with_omitted, links=self._links, is_array=True), array)
         return array.__reduce_ex__(pickle.HIGHEST_PROTOCOL) if self.copies_arrays else NotImplemented
@@ -246,11 +248,12 @@ def _note_class(cls: type) -> Any:
     return NotImplemented
 
 
-def _warn_separated(what: str) -> None:
-    warn_safely(
-        f"{what} in the state shares memory with another array, but will not in the state's copies; "
-        "store a .copy() of one of them, or create the view in the method that uses it"
-    )
+def _report_separated(what: str, is_strict: bool) -> None:
+    cause = f"{what} in the state shares memory with another array, but will not in the state's copies"
+    advice = "store a .copy() of one of them, or create the view in the method that uses it"
+    if is_strict:
+        raise LosesDetail(cause, advice)
+    report_loss(cause, f"{cause}; {advice}")
 
 
 def _write(value: Any, new_pickler: NewPickler, reducers: _Pass, max_bytes: float = math.inf) -> list[Piece]:
@@ -327,12 +330,18 @@ def state_pieces(
             advice = "link instances of a plain class instead of nesting lists, tuples or dicts"
             raise CannotKeep("it is nested too deeply", advice) from None
     for loss, part in first.losses.items():
-        warn_safely(f"{path_to(part, value) or 'a value in the state'} is not copied faithfully: {loss}")
+        message = f"{path_to(part, value) or 'a value in the state'} is not copied faithfully: {loss}"
+        if loss == _REPEATED_FINALIZER:  # the copy itself lacks nothing
+            warn_safely(message)
+        elif is_strict:
+            raise LosesDetail(*loss.rsplit("; ", 1))
+        else:
+            report_loss(loss, message)
     if len(first.arrays) < 2:
         return pieces
     blocks = Blocks(first.arrays, first.pandas_objects)
     if blocks.separates_pandas:
-        _warn_separated("a pandas object")
+        _report_separated("a pandas object", is_strict)
     if not blocks.blocks:
         return pieces
     pieces.clear()

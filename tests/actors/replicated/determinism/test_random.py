@@ -22,6 +22,7 @@ from numpy.random import rand, seed
 import rayrdma
 from rayrdma.actors.replicated.determinism import torch_generator
 from rayrdma.actors.replicated.determinism.patches import PatchGroup
+from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import READ_MOMENT
 from rayrdma.replication.serde.values import dump, load
 from tests.actors.replicated.determinism.machines import START_NS, call, machine_of, moment, restored, run
@@ -70,7 +71,7 @@ def test_the_derivation_is_a_stored_format():
 def test_a_command_leaves_the_real_generators_alone():
     machine = machine_of()
     before = random.getstate(), pickle.dumps(np.random.get_state())
-    for at in (moment(), READ_MOMENT):
+    for at in (READ_MOMENT, moment()):  # a read could not draw after the command has seeded the actor
         run(lambda: (random.random(), rand(), random.seed(1), seed(1), random.gauss(0, 1), rand()), at, machine)
     assert (random.getstate(), pickle.dumps(np.random.get_state())) == before
 
@@ -111,7 +112,8 @@ def test_a_seeded_sequence_continues_over_calls_and_restores(in_constructor):
         if not in_constructor:
             assert call(machine, "seed", moment(), 42) == plain_rolls(1)[0]
         for index, expected in enumerate(plain_rolls(4)[1:]):
-            call(machine, "roll", READ_MOMENT)
+            with pytest.raises(UsageError, match="a read-only method of Dice cannot draw from random"):
+                call(machine, "roll", READ_MOMENT)
             machine = restored(machine)
             assert call(machine, "roll", moment(index)) == expected
     call(machine, "seed", moment(), None)

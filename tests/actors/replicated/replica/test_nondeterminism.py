@@ -426,10 +426,10 @@ def test_a_global_counter_causes_a_warning_and_gets_no_trial(cluster, pool):
 
 
 @pytest.mark.sampled
-def test_a_read_that_ignores_the_seed_causes_a_warning(cluster):
+def test_a_read_cannot_draw_from_a_seeded_generator(cluster):
     notes = create()
     notes.reseed()
-    with pytest.warns(UserWarning, match="ignores the actor's seed for random"):
+    with pytest.raises(rayrdma.UsageError, match="cannot draw from random, which the actor has seeded"):
         notes.sample()
 
 
