@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import logging
 import time
 import uuid
 from dataclasses import replace
@@ -46,7 +45,7 @@ from rayrdma.actors.replicated.persistence.records import read_intact_descriptio
 from rayrdma.actors.replicated.persistence.storage_config import warn_if_storage_differs, warn_not_stored
 from rayrdma.actors.replicated.replica.directory_protocol import Directory
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, NotRestored
-from rayrdma.actors.replicated.spec.job_environment import NO_ENVIRONMENT, missing_variables_warning, names_in
+from rayrdma.actors.replicated.spec.job_environment import NO_ENVIRONMENT, names_in
 from rayrdma.actors.replicated.spec.names import full_name
 from rayrdma.actors.replicated.spec.spec_store import delete_spec, store_spec
 from rayrdma.model.errors import EnvironmentProblem, UsageError
@@ -56,8 +55,6 @@ CREATION_ATTEMPTS = 3
 """How often a creation is attempted if the manager that has the name exits each time before it responds."""
 NAME_RELEASE_TIMEOUT_S, NAME_RELEASE_POLL_S = 3 * SHUTDOWN_TIMEOUT_S, 0.05
 """How long a creator waits for a manager that has given up to clean up and exit, and the interval between checks."""
-
-logger = logging.getLogger(__name__)
 
 
 def create_actor(
@@ -123,8 +120,6 @@ def create_actor(
     if spec.storage is not None:
         warn_if_storage_differs(name, ref.spec.storage, spec.storage)
         snapshot_at_exit(name)
-        if ref.spec.missing.variables:
-            logger.warning("%s", missing_variables_warning(name, ref.spec.missing))
     # An unnamed actor (namespace None) gets no notice, because nobody expects to find it in a later cluster.
     elif is_new and spec.namespace is not None and not meant_to_end:
         warn_not_stored(name)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Collection, Iterable
 from typing import Any
 
@@ -20,7 +19,6 @@ from rayrdma.actors.replicated.replica.call_settler import SETTLE_JOB
 from rayrdma.actors.replicated.replica.journaler import JOURNAL_JOB
 from rayrdma.actors.replicated.replica.status_stuck import STUCK_JOB
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
-from rayrdma.actors.replicated.spec.job_environment import missing_variables_warning
 from rayrdma.actors.replicated.spec.status import (
     ALL_MEMBERS,
     MAX_LISTED_LEADERS,
@@ -74,8 +72,6 @@ def collect_status(name: str, spec: ActorSpec, log_directory: LogDirectory, memb
     failures = _failures_of(name, spec, {actor for actor, reported in responses.items() if reported is not None})
     if log_directory.segments.transport != VERBS:  # after a fallback, a broken device no longer affects the actor
         failures = tuple(failure for failure in failures if not failure.job.startswith(RDMA_JOB))
-    if spec.missing.variables:
-        failures += (Failure("restoring the environment", missing_variables_warning(name, spec.missing), os.getpid()),)
     is_healthy = (
         all_hosting
         and has_leader

@@ -203,11 +203,16 @@ def _restore(spec: ActorSpec, storage: Storage, stored: StoredState) -> Snapshot
             f"{storage.name!r} is stored in {storage.display_path} as a {snapshot.kind}, not a {spec.kind}; "
             "use another name"
         )
+    if spec.missing.variables:  # a method or a step would silently use its defaults
+        raise EnvironmentProblem(
+            f"{storage.name!r} needs the env_vars {', '.join(spec.missing.variables)}, which this job lacks; "
+            f'{RESTORE_REMEDY}, and set an obsolete variable to ""'
+        )
     try:
         replayed = replay_in_subprocess(storage.name, storage.place, stored)
     except EnvironmentProblem as error:
         # Imports and replayed methods may have needed these.
-        missing = (*spec.missing.variables, *spec.missing.fields, first_unreachable(snapshot.code.data_files))
+        missing = (*spec.missing.fields, first_unreachable(snapshot.code.data_files))
         if not any(missing):
             raise
         names = ", ".join(filter(None, missing))

@@ -1,4 +1,4 @@
-"""Recognizes a task that has failed only because its actor's job lacks a variable, a module or a file.
+"""Recognizes a task that has failed only because its actor's job lacks a module or a file.
 
 Such an error is not logged as the task's result, which would end its workflow for good. The call stays pending, and
 runs again when the right job restores the actor.
@@ -25,9 +25,6 @@ def find_missing(error: BaseException | str, missing: JobEnvironment, code: Clas
     """
     if file := re.search(r"this node's '(.*?)' predates an upgrade", str(error)):
         return f"the new version of {file[1]}"
-    for name in missing.variables:
-        if re.search(rf"\b{re.escape(name)}\b", str(error)):
-            return f"the variable {name}"
     if missing.fields and (module := re.search(r"No module named '(.*?)'", str(error))):
         return f"the module {module[1]}"
     if (file := re.search(r"No such file or directory: '(.*?)'", str(error))) and _is_of_job(file[1], missing, code):

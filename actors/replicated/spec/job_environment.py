@@ -37,8 +37,3 @@ def names_in(runtime_env: Mapping[str, Any]) -> JobEnvironment:
     """Return the names in a ``runtime_env``."""
     variables = (name for name in runtime_env.get("env_vars") or () if not name.startswith(OWN_VARIABLES))
     return JobEnvironment(tuple(sorted(variables)), tuple(name for name in FILE_FIELDS if runtime_env.get(name)))
-
-
-def missing_variables_warning(name: str, missing: JobEnvironment) -> str:
-    """Return the warning for an actor that was restored without some variables."""
-    return f"{name!r} was restored without the env_vars {', '.join(missing.variables)}; {RESTART_REMEDY}"

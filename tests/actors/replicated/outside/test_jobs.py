@@ -87,24 +87,16 @@ def test_a_restore_by_an_unrelated_job_loses_no_call(on_ray, tmp_path):
     (tmp_path / "gate").touch()
 
     resume = "-m", "rayrdma", "resume", storage
+    assert "needs the env_vars DATABASE" in run(tmp_path, *resume, code=EnvironmentProblem.exit_code)
+    resume += "--runtime-env-json", json.dumps({"env_vars": {"DATABASE": "new"}})
     assert "needs the file bazaar/catalog.txt" in run(tmp_path, *resume, code=EnvironmentProblem.exit_code)
-    resume += "--working-dir", write_release(tmp_path / "other", 9, "inks")
-    assert "without the env_vars DATABASE" in run(tmp_path, *resume)
-    without_variable = """
+    assert "DATABASE" not in run(tmp_path, *resume, "--working-dir", write_release(tmp_path / "other", 9, "inks"))
+    complete = """
         orders = rayrdma.get_actor("orders")
-        assert "without the env_vars DATABASE" in failing()
         assert [until(lambda: orders.result(key)) for key in ("data", "code")] == [["inks"] * 3, 10]
         assert orders.hire("clerk") == orders.block("ask", "clerk") == 10
         assert ray.util.list_named_actors().count("clerk") == 1
         orders.start("variable", "setting", "DATABASE")
-        until(lambda: "a task waits for the variable DATABASE" in failing())
-        ray.kill(orders)
-    """
-    job(tmp_path, without_variable)
-
-    assert "DATABASE" not in run(tmp_path, *resume, "--runtime-env-json", json.dumps({"env_vars": {"DATABASE": "new"}}))
-    complete = """
-        orders = rayrdma.get_actor("orders")
         assert until(lambda: orders.result("variable")) == ("new", 10)
         assert not failing()
         orders.stop()

@@ -7,7 +7,6 @@ import sys
 import msgspec
 import pytest
 import ray
-from ray.exceptions import TaskCancelledError
 
 import rayrdma
 from rayrdma.actors.replicated.api import upgrade
@@ -195,28 +194,20 @@ def test_an_upgrade_must_keep_the_class_of_a_result(release, tmp_path, pool):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("pool", [None, "market"])
-def test_a_task_waits_for_a_restore_that_has_its_variable(release, monkeypatch, pool):
+def test_a_restore_without_a_variable_of_the_job_is_refused(release, monkeypatch, pool):
     complete = job = JobEnvironment(("BAZAAR_URL",))
     monkeypatch.setattr(creation, "names_in", lambda _: job)  # a simulated job has no runtime_env
     with SimulatedCluster() as cluster:
-        orders = release(1).options(name="orders", pool=pool).remote()
+        release(1).options(name="orders", pool=pool).remote()
         job = NO_ENVIRONMENT
         cluster.restart()
-        for key, name in ("kept", "BAZAAR_URL"), ("cancelled", "BAZAAR_URL"), ("wrong", "MISSPELT"):
-            orders.start(key, "setting", name)
-        assert result(cluster, orders, "kept") is None
-        assert "without the env_vars BAZAAR_URL" in str(orders.status().failures)
-        assert "a task waits for the variable BAZAAR_URL" in str(orders.status().failures)
-        with pytest.raises(KeyError):
-            orders.result("wrong")
-        orders.cancel("cancelled")
-        with pytest.raises(TaskCancelledError):
-            result(cluster, orders, "cancelled")
+        with pytest.raises(rayrdma.EnvironmentProblem, match="needs the env_vars BAZAAR_URL, which this job lacks"):
+            rayrdma.get_actor("orders")
 
-        ray.kill(rayrdma.get_actor(orders.status().pool) if pool else orders)
         job = complete
         monkeypatch.setenv("BAZAAR_URL", "set")
         orders = rayrdma.get_actor("orders")
+        orders.start("kept", "setting", "BAZAAR_URL")
         assert (result(cluster, orders, "kept"), orders.status().failures) == (("set", 10), ())
 
 
