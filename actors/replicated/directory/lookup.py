@@ -133,9 +133,18 @@ def find_running(name: str, short_name: str) -> ActorRef | None:
 
 
 def _restore(
-    name: str, actor_namespace: str, storage_path: str | Path | None, storage: Storage, take_over: bool
+    name: str,
+    actor_namespace: str,
+    storage_path: str | Path | None,
+    storage: Storage,
+    take_over: bool,
+    env_vars: dict[str, str] | None = None,
 ) -> ActorRef | None:
-    """Restore the actor that is stored under this name and return its reference, or None if none is stored."""
+    """Restore the actor that is stored under this name and return its reference, or None if none is stored.
+
+    Args:
+        env_vars: the actor's own variables, if the caller knows them. The storage has only their names.
+    """
     storage = replace(storage, take_over=take_over)
     if (stored := read_description(storage.place)) is None:
         member = _restore_member(storage.name, name, storage)
@@ -148,15 +157,18 @@ def _restore(
         )
     if stored.settings is None:
         raise ValueError(f"{name!r} is stored but not running; to restore it, create the {stored.kind} again")
+    settings = stored.settings
+    if env_vars:
+        settings = msgspec.structs.replace(settings, ray=settings.ray.with_env_vars(env_vars))
     # Clear ``keep``, so that the stored retention stays in force unless `rayrdma.init` has set a new one.
-    stored_settings = msgspec.structs.replace(stored.settings, keep=None)
+    stored_settings = msgspec.structs.replace(settings, keep=None)
     configured = resolve_storage(stored.name, storage_path, stored_settings)
     assert configured is not None
     storage = replace(configured, take_over=take_over)
     if stored.kind == POOL_KIND:
         evict_pool(pool_ray_name(stored.name.removeprefix(POOL_NAME_PREFIX), storage))
         return open_pool(stored.name.removeprefix(POOL_NAME_PREFIX), storage).ref
-    spec = build_actor_spec(stored.kind, b"", NO_CODE, stored.settings, storage, actor_namespace, name)
+    spec = build_actor_spec(stored.kind, b"", NO_CODE, settings, storage, actor_namespace, name)
     return create_actor(name, spec, DIRECTORY, True)
 
 
@@ -359,7 +371,10 @@ def find_receiver(receiver: Receiver, sender: ActorSpec) -> ActorRef | None:
         paths = [path for path in dict.fromkeys((_storage_path(sender), receiver.storage_path)) if path]
         for path in paths:
             if ref is None and (storage := resolve_storage(receiver.name, path)) is not None:
-                ref = _restore(name, actor_namespace, path, storage, False)
+                is_own_handle = sender.origin == receiver.origin
+                ref = _restore(
+                    name, actor_namespace, path, storage, False, sender.ray.env_vars if is_own_handle else None
+                )
         if ref is None and not _has_storage_traces(receiver, paths):
             raise EnvironmentProblem(
                 f"the receiver is neither running nor stored in {display_path(receiver.storage_path)}"

@@ -24,11 +24,12 @@ from rayrdma.actors.replicated.persistence.records import (
     check_no_live_owner,
     heartbeat_steps,
     read_description,
+    read_intact_description,
     read_snapshot,
     warn_of_damage,
 )
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, Storage
-from rayrdma.actors.replicated.spec.job_environment import RESTORE_REMEDY, JobEnvironment
+from rayrdma.actors.replicated.spec.job_environment import NO_ENVIRONMENT, RESTORE_REMEDY, JobEnvironment
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.blobs.blob import blob_in_heap
@@ -55,6 +56,7 @@ RETAINED_EPOCHS = 1
 """The number of earlier epochs that stay in storage after a restore, besides those within the retention time."""
 UNLIMITED_RETENTION_S = 1e9
 """A retention time of about 30 years, under which nothing is deleted."""
+HASH_SEED = "PYTHONHASHSEED"
 MIN_HOLD_S = 86_400.0
 """For how long ``stop(keep_history=True)`` protects the stored files, if the retention time is shorter."""
 
@@ -122,7 +124,27 @@ def begin_epoch(spec: ActorSpec, storage: Storage, again: bool = False) -> Actor
 
 def _new_claim(spec: ActorSpec, storage: Storage) -> Claim:
     description = Description(storage.name, spec.kind, storage.settings, spec.hash_seed, spec.environment)
-    return Claim(time.time(), ENCODE(description))
+    return Claim(time.time(), ENCODE(_without_values(description, storage)))
+
+
+def _without_values(description: Description, storage: Storage) -> Description:
+    """Return a description that has only the names of the actor's ``env_vars``, which may be secrets.
+
+    They count as variables of its job, so a restore by name has to supply them.
+    """
+    if (settings := description.settings) is None or not (variables := settings.ray.env_vars):
+        return description
+    # Releases up to 0.5.0 stored the values, and the user may have no other copy of those.
+    earlier = read_intact_description(storage.place)
+    stored = {} if earlier is None or earlier.settings is None else earlier.settings.ray.env_vars
+    kept = {name: value for name, value in variables.items() if name == HASH_SEED or stored.get(name) == value}
+    environment = description.environment or NO_ENVIRONMENT
+    names = tuple(sorted({*environment.variables, *(variables.keys() - kept.keys())}))
+    return msgspec.structs.replace(
+        description,
+        settings=msgspec.structs.replace(settings, ray=settings.ray.with_env_vars(kept)),
+        environment=JobEnvironment(names, environment.fields),
+    )
 
 
 def write_first_heartbeat(spec: ActorSpec) -> None:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 
+from msgspec.structs import replace
+
 from rayrdma.model.regions import Record
 from rayrdma.replication.serde.added_fields import hashed_without
 
@@ -47,6 +49,13 @@ class RaySettings(Record, frozen=True):
     def env_vars(self) -> dict[str, str]:
         """The environment variables in the runtime environment."""
         return dict(json.loads(self.runtime_env or "{}").get("env_vars") or {})
+
+    def with_env_vars(self, env_vars: dict[str, str]) -> RaySettings:
+        """Return these settings with other environment variables."""
+        environment = json.loads(self.runtime_env or "{}") | {"env_vars": env_vars}
+        if not env_vars:
+            del environment["env_vars"]
+        return replace(self, runtime_env=json.dumps(environment, sort_keys=True) if environment else "")
 
 
 NO_RAY_SETTINGS = RaySettings()

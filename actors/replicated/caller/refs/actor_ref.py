@@ -73,7 +73,7 @@ class ActorRef:
         directory_name: the name that the actor's shared-memory directory has on this node, if it has one here.
         gateways: the selector for the actor's gateways; None means to look them up on first use.
     Attributes:
-        spec: the actor's spec. A pickled copy omits the initial state and the code.
+        spec: the actor's spec. A pickled copy omits the initial state, the code and the ``env_vars``.
         method_suffix: the suffix of method names that selects this actor within a pool; empty for a stand-alone actor.
         async_calls_in_flight: the number of calls from event loops that are in flight through this reference.
     """
@@ -88,11 +88,15 @@ class ActorRef:
         self.spec = spec
         self._given_home = directory_name
         self._selector = gateways
+        self._is_original = gateways is not None
         if gateways is not None:
             vars(self)["_home"] = directory_name
 
     def __reduce__(self) -> Any:
         spec = replace(self.spec, first=b"", code=NO_CODE, present=NO_CODE, regions=())
+        # Another actor may store the handle. An unpickled one stays as it is, because stored digests cover its spec.
+        if self._is_original and spec.ray.runtime_env:
+            spec = _without_variables(spec)
         return ActorRef, (self.name, spec, vars(self).get("_home", self._given_home))
 
     @property
@@ -315,6 +319,13 @@ def find_running_actor(name: str) -> ActorRef:
     except ValueError as error:
         raise ValueError(f"there is no replicated actor {name!r}") from error
     return ref_from_gateways(name, GatewaySelector(name, manager))
+
+
+def _without_variables(spec: ActorSpec) -> ActorSpec:
+    ray_settings, storage = spec.ray.with_env_vars({}), spec.storage
+    if storage is not None and storage.settings is not None:
+        storage = replace(storage, settings=msgspec.structs.replace(storage.settings, ray=ray_settings))
+    return replace(spec, ray=ray_settings, storage=storage)
 
 
 def ref_from_gateways(name: str, gateways: GatewaySelector) -> ActorRef:

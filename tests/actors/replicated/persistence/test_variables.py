@@ -1,0 +1,60 @@
+"""The storage has the names of an actor's ``env_vars``, but not their values."""
+
+import pytest
+
+import rayrdma
+from rayrdma.actors.replicated.persistence import ownership
+from rayrdma.actors.replicated.persistence.pool_replay import read_stored_state
+from rayrdma.actors.replicated.persistence.records import read_description
+from rayrdma.model.regions import ENCODE
+from rayrdma.storage.paths import list_actor_paths
+from tests.simulated import restart_cluster
+
+pytestmark = pytest.mark.world
+
+
+class Accounts:
+    def __init__(self, other=None):
+        self.other = other
+
+    def keep(self, other):
+        self.other = other
+
+    @rayrdma.read
+    def password(self):
+        return ownership.os.environ["PASSWORD"]  # that of the simulated process
+
+
+def create(path, password="top-secret"):
+    options = {"name": "accounts", "storage_path": str(path), "runtime_env": {"env_vars": {"PASSWORD": password}}}
+    return rayrdma.replicated(Accounts).options(**options).remote()
+
+
+def test_no_file_has_the_value_even_if_another_actor_keeps_the_handle(world, tmp_path):
+    accounts = create(tmp_path)
+    rayrdma.replicated(Accounts).options(name="holder", storage_path=str(tmp_path)).remote(accounts).keep(accounts)
+    assert accounts.password() == "top-secret"
+    content = b""
+    for path in list_actor_paths(str(tmp_path)):
+        stored = read_stored_state(path)
+        content += b"".join((ENCODE(read_description(path)), stored.state, *stored.batches))
+    assert (b"PASSWORD" in content, b"top-secret" in content) == (True, False)
+
+
+def test_a_restore_takes_the_value_from_the_handle_or_the_options_or_is_refused(world, tmp_path):
+    accounts = create(tmp_path)
+    world.host.wipe(world.kernel.nodes[0])
+    assert accounts.password() == "top-secret"
+    restart_cluster(world)
+    with pytest.raises(rayrdma.EnvironmentProblem, match="needs the env_vars PASSWORD, which this job lacks"):
+        rayrdma.get_actor("accounts", storage_path=str(tmp_path))
+    assert create(tmp_path, "rotated").password() == "rotated"
+
+
+def test_a_value_that_an_earlier_release_has_stored_is_not_lost(world, tmp_path, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(ownership, "_without_values", lambda description, storage: description)
+        create(tmp_path)
+    for _ in range(2):
+        restart_cluster(world)
+        assert rayrdma.get_actor("accounts", storage_path=str(tmp_path)).password() == "top-secret"
