@@ -79,14 +79,18 @@ def accepting(present: Iterable[DataFile], earlier: Iterable[DataFile]) -> Itera
 
 def first_outdated(files: Iterable[DataFile]) -> str:
     """Return the path of a file of which this process would read a replaced content, or an empty string."""
+    return next((each.path for each, _ in find_outdated(files)), "")
+
+
+def find_outdated(files: Iterable[DataFile]) -> Iterator[tuple[DataFile, Path]]:
+    """Yield each file of which this process would read a replaced content, with the path of that copy."""
     for each in files:
         root = each.local_root if each.replaced else None
         # In the release's own directory, an older content is an edit that the user has made since.
         if root is None or root == import_root(each.module, each.module_file):
             continue
-        if file_checksum(Path(root, each.path)) in each.replaced:
-            return each.path
-    return ""
+        if file_checksum(path := Path(root, each.path)) in each.replaced:
+            yield each, path
 
 
 def first_unreachable(files: Iterable[DataFile]) -> str:

@@ -7,7 +7,6 @@ switch between several bundles.
 
 from __future__ import annotations
 
-import logging
 import sys
 from collections.abc import Callable, Mapping
 from functools import lru_cache, partial
@@ -16,12 +15,13 @@ from types import ModuleType
 import cloudpickle
 
 from rayrdma.actors.replicated.code.bundle import NO_CODE, ClassCode, check_same_modules, read_code
-from rayrdma.actors.replicated.code.data_files import first_outdated, upgrade_problem
+from rayrdma.actors.replicated.code.data_files import DataFile, find_outdated, upgrade_problem
 from rayrdma.actors.replicated.code.ray_guard import install_ray_guard
 from rayrdma.actors.replicated.code.result_check import check_results
 from rayrdma.actors.replicated.code.shipped_modules import ShippedModules, Source
 from rayrdma.actors.replicated.code.stray_threads import install_thread_guard
 from rayrdma.actors.replicated.determinism.install import install
+from rayrdma.actors.replicated.determinism.outdated_files import OUTDATED_PATHS
 from rayrdma.actors.replicated.determinism.torch_generator import dedicate_process
 from rayrdma.legacy import accept_old_names
 from rayrdma.model.errors import UsageError
@@ -33,8 +33,6 @@ from rayrdma.replication.state_machine.earlier_code import ShippedVersions
 
 MAX_CACHED_CLASSES = 1_024
 """The number of a pool's classes that are cached after being loaded."""
-
-logger = logging.getLogger(__name__)
 
 
 class ModuleSet:
@@ -54,13 +52,18 @@ class ModuleSet:
 class BundleImporter(ShippedModules):
     """An import hook that serves the bundled modules of one actor or one pool, in a process that runs nothing else.
 
+    Args:
+        is_replica: whether to refuse the opening of outdated data files. A restore checks its job's files only at the
+            end, because its replay may pass through versions that were undone.
     Attributes:
         actor_name: the full name of the actor or the pool that waits for this process's imports. It is empty while
             a pool's stored log is replayed.
     """
 
-    def __init__(self, actor_name: str = "") -> None:
+    def __init__(self, actor_name: str = "", is_replica: bool = False) -> None:
         super().__init__({})
+        self._is_replica = is_replica
+        self._outdated: dict[tuple[DataFile, ...], list[str]] = {}  # the paths of each version's outdated copies
         self.actor_name = actor_name
         self.code = NO_CODE  # the bundle that was used last
         self._sets: dict[bytes, ModuleSet] = {}
@@ -73,9 +76,8 @@ class BundleImporter(ShippedModules):
         Args:
             alone: whether to unload the modules of all other classes. Otherwise they stay unless their names clash.
         """
-        # Unlike a task, a replica does not refuse. It may hold the last copy of the state, and never read that file.
-        if code.packed not in self._sets and (path := first_outdated(code.data_files)):
-            logger.warning("this node's %r predates an upgrade; restart the actor from the new release", path)
+        if self._is_replica and (code.data_files or OUTDATED_PATHS):
+            self._guard_outdated(code.data_files)
         used = self._sets.get(code.packed) or self._sets.setdefault(code.packed, ModuleSet(code.sources))
         if code.needs_old_names:
             accept_old_names(code.version)
@@ -99,6 +101,12 @@ class BundleImporter(ShippedModules):
         self.shipped_sources.update(used.sources)
         sys.modules.update(used.set_aside)
         used.set_aside, self._last = {}, used
+
+    def _guard_outdated(self, files: tuple[DataFile, ...]) -> None:
+        if files not in self._outdated:
+            self._outdated[files] = [str(path.resolve()) for _, path in find_outdated(files)]
+        OUTDATED_PATHS.clear()
+        OUTDATED_PATHS.update(self._outdated[files])
 
 
 def hosted_actors() -> list[str]:

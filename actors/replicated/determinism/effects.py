@@ -14,11 +14,12 @@ from types import ModuleType
 from typing import Any
 
 from rayrdma.actors.replicated.determinism.callers import PER_PROCESS_WORK, CallerRule
+from rayrdma.actors.replicated.determinism.outdated_files import OUTDATED_PATHS, check_not_outdated
 from rayrdma.actors.replicated.determinism.patches import Patch
 from rayrdma.actors.replicated.determinism.written_bytes import COUNTERS_PATH
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import READ_MOMENT
-from rayrdma.replication.state_machine.context import current_context
+from rayrdma.replication.state_machine.context import MethodContext, current_context
 
 _FILE_CHANGES = "chmod", "chown", "link", "mkdir", "remove", "removexattr", "rename", "rmdir", "setxattr", "symlink"
 _SPAWNS = "exec", "fork", "forkpty", "posix_spawn", "spawn", "system"
@@ -52,16 +53,24 @@ def audit_patches(sys: ModuleType) -> Iterator[Patch]:
 
 def record_effect(event: str, args: tuple[Any, ...]) -> None:
     """The audit hook. It runs for every audited event of the process, such as each call of ``id``."""
-    if event in EFFECTS and (context := current_context(None)) is not None:
-        is_known = context.execution.effect and not context.execution.blocks_effects
-        if is_known or context.moment is READ_MOMENT or _is_harmless(event, args):
-            return
-        if _CALLERS.is_method_calling():
-            if context.execution.blocks_effects:
-                raise UsageError(f"a coroutine that is being restored or discarded {EFFECTS[event]}")
-            # Popen opens its pipes by descriptor before it raises its own event.
-            is_pipe = event == "open" and next(_CALLERS.method_frames()).f_globals.get("__name__") == "subprocess"
-            context.execution.effect = EFFECTS["subprocess.Popen" if is_pipe else event]
+    if event in EFFECTS:
+        if (context := current_context(None)) is not None:
+            _record_in(context, event, args)
+        # This comes second, so that the call is replicated by state. Other replicas may have the new file.
+        if OUTDATED_PATHS and event == "open":
+            check_not_outdated(args[0])
+
+
+def _record_in(context: MethodContext, event: str, args: tuple[Any, ...]) -> None:
+    is_known = context.execution.effect and not context.execution.blocks_effects
+    if is_known or context.moment is READ_MOMENT or _is_harmless(event, args):
+        return
+    if _CALLERS.is_method_calling():
+        if context.execution.blocks_effects:
+            raise UsageError(f"a coroutine that is being restored or discarded {EFFECTS[event]}")
+        # Popen opens its pipes by descriptor before it raises its own event.
+        is_pipe = event == "open" and next(_CALLERS.method_frames()).f_globals.get("__name__") == "subprocess"
+        context.execution.effect = EFFECTS["subprocess.Popen" if is_pipe else event]
 
 
 def _is_harmless(event: str, args: tuple[Any, ...]) -> bool:

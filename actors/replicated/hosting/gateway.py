@@ -83,7 +83,7 @@ class Gateway:
         self._directory = directory
         self._replica: LocalReplica | None = None
         # Successive replicas share the modules, because cloudpickle reuses a class that it has loaded with them.
-        self._modules = BundleImporter(name)
+        self._modules = BundleImporter(name, is_replica=True)
         self._exclusion_reason = ""  # why this process can never host a replica; empty if it can
         self._lookup_error: EnvironmentProblem | None = None  # the error that lookups get instead of the spec
         self._clients = threading.local()  # one LogClient per thread

@@ -131,6 +131,21 @@ def test_neither_a_task_nor_a_restore_reads_a_data_file_that_an_upgrade_has_repl
         assert result(cluster, rayrdma.get_actor("orders"), "data") == ["inks"] * 3
 
 
+def test_a_replica_cannot_open_a_data_file_that_an_upgrade_has_replaced(release, tmp_path):
+    def read(self, path):
+        with open(path) as file:
+            return file.read()
+
+    with SimulatedCluster() as cluster:
+        orders = rayrdma.replicated(replicas=1)(release(1, catalog="pens")._kind).options(name="orders").remote()
+        orders.upgrade(release(2, catalog="inks"))
+        assert orders.__ray_call__(read, tmp_path / "2/bazaar/catalog.txt") == "inks"
+        shutil.rmtree(tmp_path / "2")  # as on a new node, which has only the actor's job
+        cluster.kill_leader(orders)
+        with pytest.raises(EnvironmentProblem, match=r"this node's 'catalog\.txt' predates an upgrade"):
+            orders.__ray_call__(read, tmp_path / "1/bazaar/catalog.txt")
+
+
 @pytest.mark.slow
 def test_a_task_of_an_undone_upgrade_finishes_with_the_restoring_jobs_data(release, tmp_path):
     gate = tmp_path / "gate"
