@@ -26,8 +26,7 @@ def init(storage_path: str | Path, flush_seconds: float | None = None, keep: flo
     Args:
         storage_path: a directory that all nodes share, or a bucket such as ``s3://bucket/folder``. If it is empty, the
             environment variable RAYRDMA_STORAGE_PATH applies again.
-        flush_seconds: how many seconds of acknowledged calls may be lost if the whole cluster is lost. None means 0 for
-            a directory and 1 for a bucket.
+        flush_seconds: how many seconds of acknowledged calls may be lost if the whole cluster is lost. None means 0.
         keep: how many seconds of history to retain in storage, so that ``rayrdma backup --at`` can recover any state
             within that period. None uses the value that an earlier cluster has stored, or else retains no extra
             history.

@@ -123,8 +123,7 @@ def replicated(
         atomic: if True, a method that raises an exception is rolled back. If False, the changes that it made before the
             exception remain, as in plain Python.
         flush_seconds: how many seconds of acknowledged calls may be lost if the whole cluster is lost. Above 0, calls
-            do not wait for the storage. None uses the value from `rayrdma.init`, or else 0 for a directory and 1 for a
-            bucket.
+            do not wait for the storage. None uses the value from `rayrdma.init`, or else 0.
         keep: how many seconds of history to retain in storage, so that ``rayrdma backup --at`` can recover any state
             within that period. None uses the value from `rayrdma.init`, or else the one that an earlier cluster has
             stored. Without either, no extra history is retained.

@@ -20,8 +20,6 @@ from rayrdma.model.regions import ENCODE, Record
 from rayrdma.process_state import per_process
 from rayrdma.storage.paths import actor_path_of, is_bucket, normalize_storage_path, storage_path_of
 
-DEFAULT_BUCKET_FLUSH_S = 1.0
-"""The default ``flush_seconds`` for a bucket: how long an acknowledged call may stay unstored. Buckets are slow."""
 STORAGE_PATH_VARIABLE = "RAYRDMA_STORAGE_PATH"
 NOT_STORED_WARNING_KEY = "an object is not stored"
 """The key in Ray's key-value store that records that this cluster has already warned about an unstored actor."""
@@ -68,18 +66,17 @@ def resolve_storage(name: str, storage_path: str | Path | None, settings: Settin
     if not path:
         return None
     actor_path = actor_path_of(path, name)
-    if bucket := is_bucket(actor_path):
+    if is_bucket(actor_path):
         share_credentials(storage_path_of(actor_path))
 
-    def resolve(option: str, default: float) -> float:
+    def resolve(option: str) -> float:
         values = (getattr(source, option, None) for source in (settings, job))
-        return next((value for value in values if value is not None), default)
+        return next((value for value in values if value is not None), 0.0)
 
-    flush_seconds = resolve("flush_seconds", DEFAULT_BUCKET_FLUSH_S if bucket else 0.0)
     # Store the job's retention time with the actor, because later jobs may not specify it.
     if settings is not None and settings.keep is None:
         settings = msgspec.structs.replace(settings, keep=job.keep)
-    return Storage(name, actor_path, settings, flush_seconds, resolve("keep", 0.0))
+    return Storage(name, actor_path, settings, resolve("flush_seconds"), resolve("keep"))
 
 
 def check_storage_path(storage_path: str | Path | None) -> None:

@@ -15,7 +15,9 @@ from typing import Any, TypeAlias
 from rayrdma.actors.replicated.caller.remote.call import DirectCall
 from rayrdma.actors.replicated.caller.remote.call_latency import call_latency
 from rayrdma.actors.replicated.caller.sessions.session_pool import SessionPool
+from rayrdma.actors.replicated.spec.actor_spec import Storage
 from rayrdma.steady_clock import monotonic
+from rayrdma.storage.paths import is_bucket
 
 MIN_WINDOW, MAX_WINDOW = 4, 1024
 """The bounds on the number of calls in flight. Those calls delay other callers, and the log keeps their results."""
@@ -23,6 +25,8 @@ GROUPS_PER_WINDOW = 4
 """Into how many requests a full window is divided. Slow methods have a small window, so each gets its own response."""
 TARGET_LATENCY_S = 0.05
 """The window grows while responses take less than this, and shrinks otherwise."""
+BUCKET_TARGET_LATENCY_S = 1.0
+"""The target if responses wait for a bucket. Each then takes up to six requests, however small the window is."""
 MAX_WINDOW_BYTES = 1 << 22
 """The limit on the arguments in flight, and on the results that the window is expected to hold."""
 METRIC_INTERVAL_S = 0.02
@@ -34,12 +38,22 @@ OnResponse: TypeAlias = Callable[[DirectCall, Any], None]
 class Channel:
     """The calls of this process to one log.
 
+    Args:
+        storage: where the log is stored; None if it is not.
     Attributes:
         unanswered: the calls that have been submitted and have no response yet, including those that a handle holds.
     """
 
-    def __init__(self, name: str, callers: SessionPool, call_soon: Callable[[Callable[[], None]], object]) -> None:
+    def __init__(
+        self,
+        name: str,
+        storage: Storage | None,
+        callers: SessionPool,
+        call_soon: Callable[[Callable[[], None]], object],
+    ) -> None:
         self.callers, self._call_soon = callers, call_soon
+        waits_for_bucket = storage is not None and not storage.flush_seconds and is_bucket(storage.place)
+        self._target_latency_s = BUCKET_TARGET_LATENCY_S if waits_for_bucket else TARGET_LATENCY_S
         self.unanswered: dict[DirectCall, None] = {}
         self._backlog: deque[tuple[DirectCall, OnResponse]] = deque()
         self._window, self._in_flight, self._in_flight_bytes = MIN_WINDOW, 0, 0
@@ -110,7 +124,7 @@ class Channel:
 
     def _on_response(self, call: DirectCall, on_response: OnResponse, size: int, sent_at: float, response: Any) -> None:
         is_large = isinstance(response, bytes) and len(response) * self._window > MAX_WINDOW_BYTES
-        if (now := monotonic()) > sent_at + TARGET_LATENCY_S or is_large:
+        if (now := monotonic()) > sent_at + self._target_latency_s or is_large:
             if sent_at > self._shrunk_at:
                 self._window, self._shrunk_at = max(MIN_WINDOW, self._window // 2), now
         elif self._backlog and self._window < MAX_WINDOW:

@@ -67,7 +67,8 @@ class Sender(LoopThread):
                 if not idle.unanswered and idle.callers.close_if_gone():
                     self.channels.pop(key, None)
             self._prune_threshold = max(MIN_PRUNE_THRESHOLD, 2 * len(self.channels))
-        return self.channels.setdefault(ref.spec.birth, Channel(ref.log.name, ref.callers, self._inbox.defer))
+        channel = Channel(ref.log.name, ref.spec.storage, ref.callers, self._inbox.defer)
+        return self.channels.setdefault(ref.spec.birth, channel)
 
     def start(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Run a coroutine as a task. Only the sender thread may call this."""

@@ -56,7 +56,7 @@ def test_a_secret_is_seen_nowhere_and_can_be_rotated(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     def pooled(kind: type, uri: str) -> Any:
-        return rayrdma.replicated(storage_path=uri, flush_seconds=0, pool="shops")(kind)
+        return rayrdma.replicated(storage_path=uri, pool="shops")(kind)
 
     shop = pooled(Shop, server.uri).options(name="shop").remote()
     sender = pooled(Sender, server.uri).options(name="sender").remote()

@@ -81,7 +81,7 @@ def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
 
 
 def test_calls_wait_for_a_bucket_and_nothing_is_lost(on_ray: str, server: Server) -> None:
-    shop = rayrdma.replicated(storage_path=server.uri, flush_seconds=0)(Shop).options(name="shop").remote()
+    shop = rayrdma.replicated(storage_path=server.uri)(Shop).options(name="shop").remote()
     assert shop.sell(1) == 1
     server.signal(signal.SIGSTOP)
     with pytest.raises(GetTimeoutError):
@@ -102,9 +102,42 @@ def test_calls_wait_for_a_bucket_and_nothing_is_lost(on_ray: str, server: Server
     shop.stop()
 
 
+@pytest.mark.parametrize("fault", ["refuses", "disappears"])
+def test_a_bucket_that_fails_under_load_loses_nothing(on_ray: str, server: Server, tmp_path: Path, fault: str) -> None:
+    shop = rayrdma.replicated(storage_path=server.uri)(Shop).options(name="shop").remote()
+    acknowledged, done = [], threading.Event()
+
+    def sell() -> None:
+        while not done.is_set():
+            acknowledged.append(shop.sell(1))
+
+    with ThreadPoolExecutor() as threads:
+        callers = [threads.submit(sell) for _ in range(4)]
+        try:
+            wait_for(lambda: len(acknowledged) > 20, "some load")
+            server.kill()
+            if fault == "disappears":
+                (tmp_path / "objects").rename(tmp_path / "elsewhere")
+            server.start("another-key" if fault == "refuses" else USER["MINIO_ROOT_PASSWORD"])
+            cause = {"refuses": "signature", "disappears": "epoch 1 is missing"}[fault]
+            wait_for(lambda: cause in str(shop.status()).lower(), "the status to name the cause")
+        finally:
+            done.set()
+            server.kill()
+            if fault == "disappears":
+                (tmp_path / "elsewhere").rename(tmp_path / "objects")
+            server.start()
+    assert [caller.result() for caller in callers] == [None] * 4
+    assert sorted(acknowledged) == list(range(1, len(acknowledged) + 1))
+    lose("shop", find_running_actor("shop").status().leader.pid)
+    shop = rayrdma.get_actor("shop", storage_path=server.uri)
+    assert shop.sell(0) == len(acknowledged)
+    shop.stop()
+
+
 def test_a_pool_is_found_in_a_bucket_by_the_name_of_one_of_its_objects(on_ray: str, server: Server) -> None:
     uri = server.uri
-    pooled = rayrdma.replicated(storage_path=uri, flush_seconds=0, pool="shops")(Shop)
+    pooled = rayrdma.replicated(storage_path=uri, pool="shops")(Shop)
     shop = pooled.options(name="shop").remote()
     assert shop.sell(1) == 1
     lose((status := shop.status()).pool, status.leader.pid)
@@ -123,7 +156,7 @@ def test_large_arrays_are_stored_in_a_bucket_once_and_restored(on_ray: str, serv
             self.arrays.extend(arrays)
             return [int(array.sum()) for array in self.arrays]
 
-    stored = rayrdma.replicated(storage_path=server.uri, flush_seconds=0)(Samples).options(name="samples")
+    stored = rayrdma.replicated(storage_path=server.uri)(Samples).options(name="samples")
     samples = stored.remote()
     for number in 1, 2, 3, 2:
         samples.add(np.full(100_000, number))
@@ -173,7 +206,7 @@ def test_a_leaders_heartbeats_continue_while_its_blob_is_uploaded(on_ray: str, s
             self.value = value
 
     with slow_proxy(server.address, hold_blobs) as address:
-        stored = rayrdma.replicated(storage_path=server.uri.replace(server.address, address), flush_seconds=0)(Keeper)
+        stored = rayrdma.replicated(storage_path=server.uri.replace(server.address, address))(Keeper)
         keeper = stored.options(name="keeper").remote()
         kept = keeper.keep.remote(bytes(1 << 19))
         try:

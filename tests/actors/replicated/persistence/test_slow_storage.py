@@ -1,0 +1,36 @@
+"""By default, calls wait for a bucket, and share that wait. A simulated disk with a delay is the bucket."""
+
+import time
+
+import pytest
+import ray
+
+import rayrdma
+from rayrdma.actors.replicated.caller.remote import channel
+from rayrdma.actors.replicated.persistence import storage_config
+from rayrdma.storage.folder import Folder
+from tests.simulated import restart_cluster
+from tests.tally import Tally
+
+REQUEST_S = 0.03
+
+
+@pytest.fixture
+def tally(world):
+    execute = Folder.execute
+    for module in channel, storage_config:
+        world.linker.patch(module, "is_bucket", lambda path: True)
+    world.linker.patch(Folder, "execute", lambda files, one: time.sleep(REQUEST_S) or execute(files, one))
+    return Tally.options(name="tally", storage_path=world.disk.path).remote()
+
+
+def test_losing_the_cluster_loses_no_acknowledged_call(world, tally):
+    assert [tally.add() for _ in range(5)] == [1, 2, 3, 4, 5]
+    restart_cluster(world)
+    assert rayrdma.get_actor("tally", storage_path=world.disk.path).add() == 6
+
+
+def test_the_calls_of_a_burst_share_their_requests(tally):
+    began = time.monotonic()
+    assert ray.get([tally.add.remote() for _ in range(1_000)])[-1] == 1_000
+    assert time.monotonic() - began < 2
