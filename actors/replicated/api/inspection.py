@@ -16,7 +16,7 @@ from rayrdma.actors.replicated.api.unblocking import end_blocking_call, was_ende
 from rayrdma.actors.replicated.caller.call_router import CallRouter
 from rayrdma.actors.replicated.caller.sessions.abandoned_calls import seconds_until
 from rayrdma.actors.replicated.directory.killing import end_actor
-from rayrdma.actors.replicated.directory.lookup import find_running
+from rayrdma.actors.replicated.directory.lookup import find_running, find_unstored
 from rayrdma.actors.replicated.directory.namespaces import resolve_namespace
 from rayrdma.actors.replicated.directory.pool_registry import describe_running_actors
 from rayrdma.actors.replicated.directory.ray_proxy import withdraw_proxy
@@ -290,6 +290,9 @@ def stop_actor(actor: Handle | str, *, delete: bool = False) -> str:
         The place in which the actor's data remain; empty if there is none.
     """
     handle = _handle_of(actor)
+    if isinstance(actor, str) and handle._spec.storage is not None and handle._info.method_suffix:
+        # A job without the storage path may have taken the name while the pool was not running. Stop that actor.
+        handle = Handle(find_unstored(handle._info.name) or handle._info)
     storage = handle._spec.storage
     if delete or storage is None:
         Handle.stop(handle)

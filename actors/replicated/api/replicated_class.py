@@ -61,7 +61,7 @@ from rayrdma.actors.replicated.directory.namespaces import resolve_namespace
 from rayrdma.actors.replicated.directory.ray_client import run_in_cluster
 from rayrdma.actors.replicated.directory.ray_proxy import check_ray_name_is_free, publish_proxy
 from rayrdma.actors.replicated.node.shared_credentials import hide_credentials
-from rayrdma.actors.replicated.node.transport import AUTO, Transport, validated_transport
+from rayrdma.actors.replicated.node.transport import Transport, require_transport, validated_transport
 from rayrdma.actors.replicated.outside.context import running_machine
 from rayrdma.actors.replicated.persistence.pool_replay import is_stored
 from rayrdma.actors.replicated.persistence.storage_config import (
@@ -252,7 +252,8 @@ class ReplicatedClass(ClassStandIn[T_co]):
             UsageError: the initial state cannot be pickled, or is too large; the constructor has started a thread
                 that uses the instance;
                 ``storage_path`` is set but the actor has no name; ``call_deadline`` is set but ``pool`` is not; the
-                name belongs to an actor of another class; or the cluster has too few nodes.
+                name belongs to an actor of another class, or to one that runs with less durable storage or another
+                transport; or the cluster has too few nodes.
             ValueError: the name is taken and ``get_if_exists`` is False, as with Ray actors.
         """
         module = self._kind.__module__
@@ -458,13 +459,8 @@ class ReplicatedClass(ClassStandIn[T_co]):
         """Return a handle to an actor that was just created or found.
 
         Warn, once per class, if the actor does not run ``version``, which is this process's version of the class.
-        Also warn if it was created with another ``transport``.
         """
-        if (wanted := self._settings.transport) not in (AUTO, actual := info.spec.transport):
-            logger.warning(
-                '%r already runs with transport="%s", so transport="%s" has no effect; recreate it to change that',
-                *(info.name, actual, wanted),
-            )
+        require_transport(info.log.name, info.spec.transport, self._settings.transport)
         # Even with the same class version, a primitive that an earlier release stored may have an outdated table of
         # methods. Use this process's table.
         if info.spec.present.version == version:

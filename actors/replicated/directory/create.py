@@ -19,6 +19,7 @@ from rayrdma.actors.ray_support.nodes import actor_names, this_job
 from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef, find_running_actor
 from rayrdma.actors.replicated.caller.refs.exit_snapshots import snapshot_at_exit
 from rayrdma.actors.replicated.caller.refs.pooled_ref import PooledRef, PoolRef, pool_of
+from rayrdma.actors.replicated.directory.durability import require_options, require_storage
 from rayrdma.actors.replicated.directory.lookup import DIRECTORY, find_pooled, open_pool
 from rayrdma.actors.replicated.directory.name_lock import ConstructionLock, MoveLock, NameLock, NameLockLost
 from rayrdma.actors.replicated.directory.pool_registry import (
@@ -30,9 +31,9 @@ from rayrdma.actors.replicated.directory.pool_registry import (
 )
 from rayrdma.actors.replicated.hosting.creation import create_actor, name_taken_error, require_class
 from rayrdma.actors.replicated.node.errors import MajorityLost
-from rayrdma.actors.replicated.node.transport import AUTO
+from rayrdma.actors.replicated.node.transport import AUTO, offers_transport
 from rayrdma.actors.replicated.persistence.pool_replay import POOL_NAME_PATTERN, POOL_NAME_PREFIX
-from rayrdma.actors.replicated.persistence.storage_config import warn_if_storage_differs, warn_not_stored
+from rayrdma.actors.replicated.persistence.storage_config import warn_not_stored
 from rayrdma.actors.replicated.services.member_move import convert_to_stand_alone, move_out
 from rayrdma.actors.replicated.services.pool_controller import MISSING_MODULE_REASON
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, NotRestored, Storage
@@ -154,15 +155,14 @@ def create_pooled(
         time.sleep(CREATE_RETRY_DELAY_S)
     if ref.facts.origin != record.origin:
         return accept_existing(ref, record.kind, request.storage, get_if_exists)
-    if request.storage is not None:
-        warn_if_storage_differs(ref.log.name, ref.spec.storage, request.storage)
-    elif is_named and not meant_to_end:
+    if request.storage is None and is_named and not meant_to_end:
         warn_not_stored(record.name)
     return ref
 
 
 def _create_in_pool(pool: PoolRef, request: NewMember, lock: NameLock | None) -> PooledRef:
-    if request.transport not in (AUTO, actual := pool.ref.spec.transport):
+    require_options(pool.ref, request.storage, "use another pool=")
+    if not offers_transport(actual := pool.ref.spec.transport, request.transport):
         raise UsageError(
             f'the pool {request.pool!r} has transport="{actual}", which applies to all its actors; '
             f'for transport="{request.transport}", pass another name as pool='
@@ -186,13 +186,12 @@ def accept_existing(ref: ActorRef, kind: str, storage: Storage | None, get_if_ex
 
     Raises:
         ValueError: ``get_if_exists`` is False.
-        UsageError: the existing actor has another class.
+        UsageError: the existing actor has another class, or is less durable than ``storage`` asks for.
     """
     if not get_if_exists:
         raise name_taken_error(ref.name)
     require_class(ref, kind)
-    if storage is not None:
-        warn_if_storage_differs(ref.name, ref.spec.storage, storage)
+    require_storage(ref, storage)
     return ref
 
 
@@ -230,7 +229,9 @@ def create_stand_alone(
             if (found := touch_member(find_pooled(qualified_name, name, spec.storage)[0])) is not None:
                 return accept_existing(found, spec.kind, spec.storage, get_if_exists)
             lock.check()
-            return create_actor(name, spec, DIRECTORY, get_if_exists, meant_to_end)
+            ref = create_actor(name, spec, DIRECTORY, get_if_exists, meant_to_end)
+            require_storage(ref, spec.storage)  # a restore takes no lock, so it may have started the actor first
+            return ref
         held = None  # the lock was taken over, so wait for it again
 
 

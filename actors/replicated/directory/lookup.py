@@ -23,6 +23,12 @@ from rayrdma.actors.ray_support.nodes import actor_names, this_job
 from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef, find_global_actor, find_running_actor
 from rayrdma.actors.replicated.caller.refs.pooled_ref import POOLED_ACTOR_ID_DIGITS, PooledRef, PoolRef, pool_of
 from rayrdma.actors.replicated.code.bundle import NO_CODE, ClassCode
+from rayrdma.actors.replicated.directory.durability import (
+    DurabilityMismatch,
+    check_found,
+    hides_stored_actor,
+    other_storage_error,
+)
 from rayrdma.actors.replicated.directory.name_lock import MoveLock
 from rayrdma.actors.replicated.directory.namespaces import resolve_namespace
 from rayrdma.actors.replicated.directory.pool_registry import (
@@ -33,6 +39,7 @@ from rayrdma.actors.replicated.directory.pool_registry import (
     cached_pool,
     describe_running_actors,
     evict_pool,
+    filter_pool_names,
     find_cached_member,
     find_in_pool,
     find_member,
@@ -76,12 +83,18 @@ from rayrdma.storage.paths import actor_path_of, display_path, storage_path_of
 
 
 def find_or_restore(
-    name: str, namespace: str | None, storage_path: str | Path | None, take_over: bool = False
+    name: str,
+    namespace: str | None,
+    storage_path: str | Path | None,
+    take_over: bool = False,
+    is_stored_pool: bool = False,
 ) -> ActorRef:
     """Return the actor of this name, and restore it if it is stored but not running. This backs `rayrdma.get_actor`.
 
+    Args:
+        is_stored_pool: whether the name comes from a pool's files. A pool with that Ray name is an unstored one.
     Raises:
-        UsageError: the name is invalid.
+        UsageError: the name is invalid, or `check_found` refuses the actor that runs under it.
         ValueError: no such actor exists. `ray.get_actor` raises the same type.
         EnvironmentProblem: the result depends on a pool whose storage fails.
     """
@@ -90,10 +103,9 @@ def find_or_restore(
     deadline = monotonic() + LOOKUP_RETRY_TIMEOUT_S
     while True:
         try:
-            ref = find_running(name, short_name)
-            if ref is not None and not (take_over and ref.is_moving_to_storage()):
-                return ref
-            if (storage := resolve_storage(name, storage_path)) is not None:
+            ref = None if is_stored_pool else find_running(name, short_name)
+            storage = resolve_storage(name, storage_path)
+            if storage is not None and (ref is None or (take_over and ref.is_moving_to_storage())):
                 ref = run_in_cluster(_restore, short_name, actor_namespace, storage_path, storage, take_over) or ref
             break
         # Either a concurrent restore without take_over was refused, or another cluster claimed the actor meanwhile.
@@ -102,6 +114,8 @@ def find_or_restore(
                 raise
             time.sleep(RETRY_DELAY_S)
     if ref is not None:
+        if storage is not None and not ref.spec.is_pool:  # each storage path has its own pools
+            run_in_cluster(check_found, ref, storage)
         return ref
     similar = (
         []
@@ -110,6 +124,18 @@ def find_or_restore(
     )
     stored = f"; similar stored names: {', '.join(similar)}" if similar else ""
     raise ValueError(f"there is no replicated actor {name!r}; there are {describe_running_actors()}{stored}")
+
+
+def find_unstored(name: str) -> ActorRef | None:
+    """Return the running actor of this full name that has no storage, even if a stored pool has the name too."""
+    running = actor_names()
+    for log in [name] * (name in running) + filter_pool_names(running):
+        with contextlib.suppress(ValueError, *POOL_GONE_ERRORS):
+            if (ref := find_running_actor(log)).spec.storage is None:
+                found = ref if log == name else find_in_pool(pool_of(ref), name, name)
+                if found is not None:
+                    return found
+    return None
 
 
 def find_running(name: str, short_name: str) -> ActorRef | None:
@@ -239,10 +265,13 @@ def open_pool(pool: str, beside: Storage | None, transport: str = AUTO) -> PoolR
     name = pool_ray_name(pool, beside)
     if (known := cached_pool(name)) is not None:
         return known
-    if beside is not None and transport == AUTO and name not in actor_names():
+    stored = None
+    if beside is not None and name not in actor_names():
         with contextlib.suppress(EnvironmentProblem):  # the restore reports it
-            stored = read_description(beside.for_sibling(POOL_NAME_PREFIX + pool, None).place)
-            transport = AUTO if stored is None or stored.settings is None else stored.settings.transport
+            description = read_description(beside.for_sibling(POOL_NAME_PREFIX + pool, None).place)
+            stored = None if description is None else description.settings
+    if stored is not None and transport == AUTO:
+        transport = stored.transport
     storage, settings = None, msgspec.structs.replace(DEFAULT_SETTINGS, transport=transport)
     if beside is not None:
         member_settings = beside.settings or DEFAULT_SETTINGS
@@ -250,8 +279,22 @@ def open_pool(pool: str, beside: Storage | None, transport: str = AUTO) -> PoolR
             settings, flush_seconds=member_settings.flush_seconds, keep=member_settings.keep
         )
         storage = replace(beside.for_sibling(POOL_NAME_PREFIX + pool, settings), take_over=beside.take_over)
+        if stored is not None:
+            storage = _as_durable_as_stored(storage, settings, stored)
     spec = build_actor_spec(POOL_KIND, EMPTY_POOL_SNAPSHOT, NO_CODE, settings, storage, None, name)
     return cache_pool(pool_of(create_actor(name, spec, DIRECTORY, True)))
+
+
+def _as_durable_as_stored(storage: Storage, settings: Settings, stored: Settings) -> Storage:
+    """Return a pool's storage with the lower ``flush_seconds`` of its restorer's class and of its stored settings.
+
+    Otherwise the class that happens to be used first would let the pool lose the calls of all its other actors.
+    """
+    own = resolve_storage(storage.name, storage_path_of(storage.place), stored)
+    if own is None or own.flush_seconds >= storage.flush_seconds:
+        return storage
+    settings = msgspec.structs.replace(settings, flush_seconds=stored.flush_seconds)
+    return replace(storage, settings=settings, flush_seconds=own.flush_seconds)
 
 
 def build_actor_spec(
@@ -362,9 +405,12 @@ def find_receiver(receiver: Receiver, sender: ActorSpec) -> ActorRef | None:
     """
     actor_namespace, has_namespace, name = receiver.name.rpartition(NAMESPACE_SEPARATOR)
     if not receiver.origin:
-        return find_or_restore(
-            name, actor_namespace if has_namespace else _namespace(sender), _storage_path(sender) or None
-        )
+        try:
+            return find_or_restore(
+                name, actor_namespace if has_namespace else _namespace(sender), _storage_path(sender) or None
+            )
+        except DurabilityMismatch as error:  # the message stays pending until the name is free again
+            raise EnvironmentProblem(str(error)) from None
     ref = find_cached_member(receiver.name, receiver.origin) or find_running(receiver.name, receiver.name)
     if ref is None and receiver.storage_path:
         # Try the sender's storage path first, because both actors may have been copied to another path since.
@@ -379,6 +425,11 @@ def find_receiver(receiver: Receiver, sender: ActorSpec) -> ActorRef | None:
             raise EnvironmentProblem(
                 f"the receiver is neither running nor stored in {display_path(receiver.storage_path)}"
             )
+    elif ref is not None and ref.spec.origin != receiver.origin and receiver.storage_path:
+        # The receiver is not gone if a job without its storage path has merely taken its name.
+        storage = resolve_storage(receiver.name, receiver.storage_path)
+        if storage is not None and hides_stored_actor(ref, storage):
+            raise EnvironmentProblem(str(other_storage_error(ref, storage)))
     # A newer actor with the same name but another actor id is a different receiver (rule M2 in ``outbox.py``).
     return ref if ref is not None and ref.spec.origin == receiver.origin else None
 

@@ -9,6 +9,7 @@ The functions block the calling thread and take no locks.
 from __future__ import annotations
 
 import contextlib
+import sys
 import time
 from collections.abc import Iterator
 
@@ -16,6 +17,7 @@ import msgspec
 from ray.exceptions import ActorDiedError, GetTimeoutError, RayActorError
 
 from rayrdma.actors.ray_support.head import head
+from rayrdma.actors.ray_support.nodes import actor_names
 from rayrdma.actors.ray_support.variables import with_variables
 from rayrdma.actors.replicated.caller.call_router import CallRouter
 from rayrdma.actors.replicated.caller.lost_actors import (
@@ -24,18 +26,20 @@ from rayrdma.actors.replicated.caller.lost_actors import (
     can_restore,
     probe,
 )
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
+from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef, find_running_actor
 from rayrdma.actors.replicated.caller.refs.endpoints import close_sessions_of_stopped_actors
 from rayrdma.actors.replicated.caller.refs.pooled_ref import pool_of
 from rayrdma.actors.replicated.common.fork_hooks import FORK_REMEDY, forks
 from rayrdma.actors.replicated.directory.create import leave_pool_for_modules
+from rayrdma.actors.replicated.directory.durability import is_stored_at, other_storage_error
 from rayrdma.actors.replicated.directory.lookup import find_or_restore, find_receiver, receiver_of
-from rayrdma.actors.replicated.directory.pool_registry import refresh_cached_pool
+from rayrdma.actors.replicated.directory.pool_registry import POOL_GONE_ERRORS, filter_pool_names, refresh_cached_pool
 from rayrdma.actors.replicated.node.errors import ActorStopped, MajorityLost
 from rayrdma.actors.replicated.persistence.pool_replay import MAX_LISTED_NAMES, format_name_list
 from rayrdma.actors.replicated.persistence.records import read_description
 from rayrdma.actors.replicated.persistence.storage_config import was_taken_over
 from rayrdma.actors.replicated.spec.names import NAMESPACE_SEPARATOR
+from rayrdma.actors.replicated.spec.settings import POOL_KIND
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.replication.pools.member_table import MISSING_IN_POOL_MARKER, NotHere
 from rayrdma.steady_clock import monotonic
@@ -153,11 +157,28 @@ def restore_all(storage_path: str, take_over: bool = False) -> Iterator[tuple[bo
             name = description.name
             if description.settings is None:
                 raise EnvironmentProblem(f"it can only be restored by creating the {description.kind} again")
-            ref = find_or_restore(name, None if NAMESPACE_SEPARATOR in name else "", storage_path, take_over)
+            namespace = None if NAMESPACE_SEPARATOR in name else ""
+            ref = find_or_restore(name, namespace, storage_path, take_over, description.kind == POOL_KIND)
             members = ""
             if ref.spec.is_pool:
+                _check_members_not_hidden(ref)
                 members = f", with {format_name_list(each.name for each in pool_of(ref).members(MAX_LISTED_NAMES + 1))}"
         except (RayrdmaError, RayActorError, ValueError) as error:
             yield False, f"{name!r} is not running: {error}"
         else:
             yield True, f"{name!r} runs{members}"
+
+
+def _check_members_not_hidden(pool: ActorRef) -> None:
+    """Raise UsageError if a job without the storage path has taken the name of one of a restored pool's actors."""
+    storage = pool.spec.storage
+    assert storage is not None
+    names = {member.name for member in pool_of(pool).members(sys.maxsize)}
+    rivals = [find_running_actor(name) for name in sorted(names & actor_names())]
+    for other in filter_pool_names(actor_names() - {pool.name}):
+        with contextlib.suppress(ValueError, *POOL_GONE_ERRORS):  # that pool has just ended
+            if not is_stored_at(ref := find_running_actor(other), storage):
+                rivals += [each for each in pool_of(ref).members(sys.maxsize) if each.name in names]
+    for rival in rivals:
+        if not is_stored_at(rival, storage):  # otherwise it is the same actor, which is leaving the pool
+            raise other_storage_error(rival, storage)

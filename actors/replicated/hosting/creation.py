@@ -42,7 +42,7 @@ from rayrdma.actors.replicated.hosting.reservation import (
 from rayrdma.actors.replicated.node.port_check import PORT_CONNECT_TIMEOUT_S, check_ports_reachable
 from rayrdma.actors.replicated.node.transport import VERBS
 from rayrdma.actors.replicated.persistence.records import read_intact_description
-from rayrdma.actors.replicated.persistence.storage_config import warn_if_storage_differs, warn_not_stored
+from rayrdma.actors.replicated.persistence.storage_config import warn_not_stored
 from rayrdma.actors.replicated.replica.directory_protocol import Directory
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, NotRestored
 from rayrdma.actors.replicated.spec.job_environment import NO_ENVIRONMENT, names_in
@@ -118,7 +118,6 @@ def create_actor(
                 delete_spec(spec)
             raise
     if spec.storage is not None:
-        warn_if_storage_differs(name, ref.spec.storage, spec.storage)
         snapshot_at_exit(name)
     # An unnamed actor (namespace None) gets no notice, because nobody expects to find it in a later cluster.
     elif is_new and spec.namespace is not None and not meant_to_end:

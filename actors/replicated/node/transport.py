@@ -17,3 +17,17 @@ def validated_transport(transport: object) -> str:
     if not isinstance(transport, str) or transport not in (AUTO, VERBS, TCP):
         raise UsageError(f'transport must be "auto", "verbs" or "tcp", not {transport!r:.80}.')
     return transport
+
+
+def offers_transport(actual: str, wanted: str) -> bool:
+    """Return whether an actor with one value of the option may be given to a caller who has passed another."""
+    return wanted in (AUTO, actual)
+
+
+def require_transport(name: str, actual: str, wanted: str) -> None:
+    """Raise UsageError unless a running actor has the transport that its caller asks for."""
+    if not offers_transport(actual, wanted):
+        raise UsageError(
+            f'{name!r} already runs with transport="{actual}", not "{wanted}"; '
+            f"omit the option, or first run `rayrdma stop {name}`"
+        )

@@ -45,6 +45,12 @@ def set_job_storage(job: JobStorage) -> None:
     share_credentials(job.storage_path)
 
 
+def job_storage() -> JobStorage:
+    """Return the storage settings of this Ray job."""
+    encoded = _internal_kv_get(_job_key(), namespace=NAMESPACE)
+    return JobStorage() if encoded is None else _read_job(encoded)
+
+
 def _job_key() -> str:
     return f"storage of job {this_job()}"
 
@@ -60,8 +66,7 @@ def resolve_storage(name: str, storage_path: str | Path | None, settings: Settin
     """
     if not name or storage_path == "":
         return None
-    encoded = _internal_kv_get(_job_key(), namespace=NAMESPACE)
-    job = JobStorage() if encoded is None else _read_job(encoded)
+    job = job_storage()
     path = storage_path or job.storage_path or _path_from_environment()
     if not path:
         return None
@@ -107,37 +112,10 @@ def warn_not_stored(name: str) -> None:
     )
 
 
-def warn_if_storage_differs(name: str, actual: Storage | None, wanted: Storage) -> None:
-    """Warn once if a running actor's storage path, ``flush_seconds`` or ``keep`` differs from the requested one.
-
-    Args:
-        actual: the storage of the running actor; None if it is not stored.
-        wanted: the storage that the caller requested.
-    """
-    if actual is None or actual.place != wanted.place:
-        stored = "is not stored" if actual is None else f"is stored in {actual.display_path}"
-        _warn_once(
-            f"{name} {wanted.display_path}",
-            f"{name!r} is already running and {stored}; the requested path {wanted.display_path} is ignored, "
-            "and its contents are left unchanged, until the next Ray cluster",
-        )
-        return
-    for option in "flush_seconds", "keep":
-        value = getattr(wanted.settings, option, None)
-        if value not in (None, current := getattr(actual, option)):
-            _warn_once(
-                f"{name} {option}",
-                f"{name!r} is already running with {option}={current:g}; "
-                f"{option}={value:g} applies from the next Ray cluster",
-            )
-
-
 def _warn_once(key: str, message: str) -> None:
     """Log a warning, unless a process of this Ray cluster has already logged one with this key."""
     # Skipping known keys saves a request to Ray's key-value store, which takes longer than creating a pooled actor.
     if (seen := (key, connection())) not in _seen_warning_keys:
-        if len(_seen_warning_keys) > 1_000:
-            _seen_warning_keys.clear()
         _seen_warning_keys.add(seen)
         if not _internal_kv_put(key, b"", overwrite=False, namespace=NAMESPACE):
             logger.warning(message)

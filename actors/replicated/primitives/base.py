@@ -67,7 +67,7 @@ class Options(TypedDict, total=False):
 
     A primitive is created in the pool ``default``. It is stand-alone instead if you pass ``pool=None``, or any of
     ``replicas``, ``memories``, ``machines``, ``resources`` and ``labels``. Combining one of those five with a pool name
-    raises UsageError. The options have no effect on a primitive that already exists. `rayrdma.replicated` describes
+    raises UsageError. The options do not change a primitive that already exists. `rayrdma.replicated` describes
     them in full.
     """
 

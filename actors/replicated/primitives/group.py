@@ -27,7 +27,7 @@ from rayrdma.actors.replicated.directory.existing import check_not_constructing
 from rayrdma.actors.replicated.directory.history import protect_history
 from rayrdma.actors.replicated.directory.namespaces import resolve_namespace
 from rayrdma.actors.replicated.hosting.placement import choose_nodes
-from rayrdma.actors.replicated.node.transport import Transport, validated_transport
+from rayrdma.actors.replicated.node.transport import Transport, require_transport, validated_transport
 from rayrdma.actors.replicated.persistence.storage_config import check_storage_path, resolve_storage
 from rayrdma.actors.replicated.primitives.collections import Agreements
 from rayrdma.actors.replicated.primitives.group_checks import check_not_awaited, check_permission, require_memory
@@ -119,6 +119,7 @@ class Group:
             transport=transport,
         )
         self._info = create_stand_alone(name, spec, get_if_exists=True, meant_to_end=storage_path == "")
+        require_transport(self._info.name, self._info.spec.transport, transport)
         self._ranks = Ranks(processes, len(self._info.spec.machines))
 
     def join(self, rank: int) -> Membership:

@@ -20,13 +20,15 @@ def test_verbs_is_refused_in_one_line():
         rayrdma.replicated(transport="verbs")(Box).remote()
 
 
-def test_a_running_actor_with_another_transport_gives_a_warning(caplog):
+def test_a_running_actor_with_another_transport_is_refused():
     with SimulatedCluster():
         named = rayrdma.replicated()(Box).options(name="box", get_if_exists=True)
         assert named.remote() == named.remote()
-        assert "has no effect" not in caplog.text
-        named.options(name="box", get_if_exists=True, transport="tcp").remote()
-        assert 'transport="tcp" has no effect' in caplog.text
+        with pytest.raises(rayrdma.UsageError, match=r'already runs with transport="auto", not "verbs"; omit'):
+            named.options(transport="verbs").remote()
+        rayrdma.Group("group")
+        with pytest.raises(rayrdma.UsageError, match=r'already runs with transport="auto", not "verbs"; omit'):
+            rayrdma.Group("group", transport="verbs")
 
 
 def test_a_broken_device_does_not_degrade_an_actor_that_does_not_use_it(monkeypatch):

@@ -335,15 +335,13 @@ def test_the_next_cluster_finds_an_object_by_its_name(
     settings = rayrdma.Dict("settings", pool=None)
     settings["rate"] = 0.1
     assert not caplog.messages
-    assert rayrdma.Dict("settings", storage_path=tmp_path / "other")["rate"] == 0.1
-    place, other = (actor_path_of(path, "settings") for path in (tmp_path, tmp_path / "other"))
-    (told,) = caplog.messages
-    assert told.startswith(f"'settings' is already running and is stored in {place}; the requested path {other} is ")
+    with pytest.raises(rayrdma.UsageError, match=f"^'settings' already runs with the storage path {tmp_path}, so "):
+        rayrdma.Dict("settings", storage_path=tmp_path / "other")
     shop = rayrdma.replicated(replicas=2)(Shop).options(name="shop").remote()
     assert shop.sell(3) == 3
     assert find_running_actor("settings").spec.storage.settings.keep == 0, "as init said"
-    rayrdma.replicated(replicas=2, keep=60)(Shop).options(name="shop", get_if_exists=True).remote()
-    assert caplog.messages[1:] == ["'shop' is already running with keep=0; keep=60 applies from the next Ray cluster"]
+    with pytest.raises(rayrdma.UsageError, match=r"^'shop' already runs with keep=0, not 60; "):
+        rayrdma.replicated(replicas=2, keep=60)(Shop).options(name="shop", get_if_exists=True).remote()
     assert shop.status().storage == actor_path_of(tmp_path, "shop")
     assert main(["status", "shop"]) == 0
     assert f"{actor_path_of(tmp_path, 'shop')}, 0 calls not yet stored" in " ".join(capfd.readouterr().out.split())
