@@ -93,7 +93,7 @@ def measure(row, directory):
                 stack.enter_context(busy_tasks())
             kills.append(kill_leader(actor, row.records))
     wait_until_caught_up(actor)  # a pool outlives its actor, and its restart would slow down the next row
-    actor.stop()
+    actor.stop(delete=True)
     return kills
 
 

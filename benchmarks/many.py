@@ -126,7 +126,7 @@ def move_ms():
 
     wait_for(has_moved, "the move")
     pids(account)
-    account.stop()
+    account.stop(delete=True)
     return max(times) * 1e3
 
 
@@ -166,7 +166,7 @@ def neighbours(accounts, folder):
             longest = max(longest, time.perf_counter() - began)
             time.sleep(0.002)
         yield f"The longest wait while a neighbour's method {what}", longest * 1e3
-        bad.stop()
+        bad.stop(delete=True)
     find_running_actor(accounts[0].status().pool).stop()
 
 

@@ -194,7 +194,7 @@ class ReplicatedActors(PlainActors):
             directory = self.enter_context(tempfile.TemporaryDirectory(dir=DURABLE_DIRECTORY))
             cls = cls.options(name=f"jobs-{row.records}", storage_path=directory)
         actor = cls.remote()
-        self.callback(actor.stop)
+        self.callback(actor.stop, delete=True)
         self.actors.append(actor)
         return actor
 

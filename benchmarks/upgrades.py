@@ -98,7 +98,7 @@ def measure(directory, workflows):
         time.sleep(0.1)
     durations, writes = zip(*(during_upgrade(shop, release + 1) for release in range(UPGRADES)), strict=True)
     assert shop.finish() == [UPGRADES] * workflows
-    shop.stop()
+    shop.stop(delete=True)
     pauses = [max(each) * 1e3 for each in writes]
     mean = statistics.mean(duration for each in writes for duration in each) * 1e3
     return f"{workflows:,}", tables.quartiles(durations), tables.quartiles(pauses), max(pauses), mean

@@ -37,4 +37,4 @@ print(f"the leader was killed; the last of 100 steps is number {ray.get(steps)[-
 
 same = rayrdma.get_actor("parameters")  # any job on the cluster can look the actor up by name
 print(f"each weight is {same.pull().mean():.2f}")
-store.stop()
+store.stop(delete=True)

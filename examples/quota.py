@@ -131,4 +131,4 @@ print(f"{granted:,} of {requests:,} requests were granted, {sum(board.show()):,}
 if sys.stdin.isatty():
     input("press Enter to stop serving the page")
 serve.shutdown()
-pool.stop()
+pool.stop(delete=True)

@@ -53,5 +53,5 @@ with tempfile.TemporaryDirectory() as directory:
     print(f"samples in the second cluster: {buffer.size()}")
     batch = ray.get(buffer.draw.remote(8))
     print(f"intact samples in a batch of 8: {sum((frames == episode).all() for episode, frames in batch)}")
-    buffer.stop()
+    buffer.stop(delete=True)
     ray.shutdown()

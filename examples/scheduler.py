@@ -85,5 +85,5 @@ with tempfile.TemporaryDirectory() as directory:
     deliver(scheduler, paths[2], "after the restart")
     print(f"   words: {scheduler.result('report')}")
 
-    scheduler.stop()
+    scheduler.stop(delete=True)
     ray.shutdown()

@@ -48,5 +48,5 @@ with tempfile.TemporaryDirectory() as directory:
     inventory = rayrdma.get_actor("inventory")
     print(f"   apples: {inventory.count('apple')}")
 
-    inventory.stop()
+    inventory.stop(delete=True)
     ray.shutdown()

@@ -29,4 +29,4 @@ for epoch in range(3):
         ray.kill(trainers[0], no_restart=False)
     found = ray.get(epochs)
     print(f"{len({best for best, _ in found})} checkpoint, {sum(uploads for _, uploads in found)} uploader")
-rayrdma.Group("trainers", processes=3).stop()
+rayrdma.Group("trainers", processes=3).stop(delete=True)

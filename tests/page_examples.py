@@ -27,7 +27,7 @@ def run(page: Path) -> None:
         names = test.globs
         later = "".join(examples[number + 1 :])
         for name in [name for name, value in names.items() if hasattr(value, "stop") and name not in later]:
-            names.pop(name).stop()
+            names.pop(name).stop(delete=True)
 
 
 if __name__ == "__main__":

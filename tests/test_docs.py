@@ -214,7 +214,7 @@ def test_the_commands_about_storage_print_what_the_page_says(on_ray: str, tmp_pa
     """Here Ray keeps running between the commands; `test_storing.py` kills it."""
     printed, shown = run_in_shell("guides/storage.md", tmp_path)
     for name in ("settings", "before"):
-        rayrdma.get_actor(name).stop()
+        rayrdma.get_actor(name).stop(delete=True)
     assert doctest.OutputChecker().check_output(shown, printed, doctest.ELLIPSIS | doctest.NORMALIZE_WHITESPACE), (
         printed
     )
@@ -228,7 +228,7 @@ def test_the_commands_for_monitoring_work(on_ray: str, tmp_path: Path) -> None:
     try:
         assert "inventory" in run_in_shell("reference/monitoring.md", tmp_path)[0]
     finally:
-        inventory.stop()
+        inventory.stop(delete=True)
 
 
 @pytest.mark.slow

@@ -137,8 +137,8 @@ def actor_contenders(folder: Path) -> Iterator[list[Contender]]:
             Contender("a replicated actor on disk, directly", lambda: stored.add(1), stored.get, lambda: kill(stored)),
         ]
     finally:
-        replicated_counter.stop()
-        stored.stop()
+        replicated_counter.stop(delete=True)
+        stored.stop(delete=True)
         pool.stop()
         ray.kill(plain)
 
@@ -158,7 +158,7 @@ def joined_contender(leads: bool) -> Iterator[Contender]:
             name = f"a replicated actor, joined where it {'leads' if leads else 'does not lead'}"
             yield Contender(name, lambda: joined.add(1), joined.get)
     finally:
-        replicated_counter.stop()
+        replicated_counter.stop(delete=True)
 
 
 def time_starts() -> tuple[list[int], list[int]]:
@@ -186,7 +186,7 @@ def start_replicated(actor_class: Any) -> int:
     while len(replicas := actor.status().replicas) < REPLICA_COUNT or not all(replicas.values()):
         time.sleep(0.001)
     elapsed = time.perf_counter_ns() - start
-    actor.stop()
+    actor.stop(delete=True)
     return elapsed
 
 
@@ -201,7 +201,7 @@ def time_idle() -> tuple[float, float]:
     before = [cpu_time_ns(pids) for pids in both]
     time.sleep(IDLE_MEASUREMENT_S)
     elapsed = [cpu_time_ns(pids) - earlier for pids, earlier in zip(both, before, strict=True)]
-    replicated_counter.stop()
+    replicated_counter.stop(delete=True)
     for actor in actors:
         ray.kill(actor)
     return elapsed[0] / IDLE_MEASUREMENT_S / 1e7, elapsed[1] / IDLE_MEASUREMENT_S / 1e7

@@ -107,7 +107,7 @@ def task_workflows(folder: Path) -> Iterator[tuple[Workflow, Workflow]]:
         stack.callback(ray.kill, plain)
         stored_class: Any = replicated(storage_path=folder, flush_seconds=0)(_stepper_class())
         stored = stored_class.options(name="stored workflow").remote()
-        stack.callback(stored.stop)
+        stack.callback(stored.stop, delete=True)
         yield _workflow(plain), _workflow(stored)
 
 
@@ -129,7 +129,7 @@ def step_workflows(folder: Path, at_once: int) -> Iterator[tuple[Workflow, Workf
     try:
         yield blocking, _workflow(actor), concurrent
     finally:
-        actor.stop()
+        actor.stop(delete=True)
 
 
 @contextlib.contextmanager
@@ -145,4 +145,4 @@ def call_workflows() -> Iterator[tuple[Workflow, Workflow]]:
             stack.callback(stop, sender)
             return _workflow(sender)
 
-        yield start_pair(ray.remote, ray.kill), start_pair(replicated, lambda actor: actor.stop())
+        yield start_pair(ray.remote, ray.kill), start_pair(replicated, lambda actor: actor.stop(delete=True))

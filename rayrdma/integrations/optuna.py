@@ -32,7 +32,7 @@ class JournalBackend(Primitive, BaseJournalBackend):
     """A backend for ``optuna.storages.JournalStorage`` that keeps the journal in a replicated actor.
 
     One journal can hold many studies. You can pass the backend, its storage or a study to any task or actor, and use
-    them from many processes at once. `stop` deletes the journal with all its studies.
+    them from many processes at once. ``stop(delete=True)`` deletes the journal with all its studies.
 
     Args:
         name: the name under which other processes find the journal. It is created if the name is free. None creates a

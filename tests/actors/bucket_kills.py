@@ -77,7 +77,7 @@ def measure():
         f"{statistics.median(bursts):.2f} s, longest {max(bursts):.2f} s (target: {MAX_BURST_S:g} s)",
         flush=True,
     )
-    tally.stop()
+    tally.stop(delete=True)
     ray.shutdown()
     return together >= MIN_WRITES_PER_S and max(bursts) < MAX_BURST_S
 

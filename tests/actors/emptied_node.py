@@ -54,7 +54,7 @@ def main(storage: Path) -> None:
     wait_for(lambda: not actor_names(), "the actor's processes to end")
     shop = rayrdma.get_actor("shop", storage_path=storage)
     assert shop.sell(1) == 3
-    shop.stop()
+    shop.stop(delete=True)
 
 
 def run_on_three_nodes(program: Callable[[Path], None]) -> None:

@@ -39,7 +39,7 @@ def check_failure_shows(shop: Any, host: Any) -> None:
     ray.get(host.__ray_call__.remote(repair_server))
     wait_for(lambda: not shop.status().failures, "the recovery")
     assert shop.sell(1) == 1
-    shop.stop()
+    shop.stop(delete=True)
 
 
 def main(storage: Path) -> None:

@@ -88,7 +88,7 @@ def main(storage: Path) -> None:
     restore_on(SHARED_MEMORY, storage, "^'shop' (cannot be restored|has no room).*/dev/shm")
     shop = rayrdma.get_actor("shop", storage_path=storage)
     assert shop.sell(1) == 4
-    shop.stop()
+    shop.stop(delete=True)
 
 
 if __name__ == "__main__":

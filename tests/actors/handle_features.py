@@ -110,7 +110,7 @@ class Scene:
             except (Exception, pytest.fail.Exception):
                 failed[f"{self.placement}: {name}"] = traceback.format_exc()
         for actor in filter(None, (*self.actors, self.neighbour)):
-            actor.stop()
+            actor.stop(delete=True)
         return failed
 
 
@@ -310,7 +310,7 @@ def upgrade(scene: Scene) -> Steps:
 def stop(scene: Scene) -> Steps:
     tally = scene.tally()
     yield
-    tally.stop()
+    tally.stop(delete=True)
     with pytest.raises(ValueError, match="there is no replicated actor"):
         scene.tally(used=False)
 

@@ -48,4 +48,4 @@ def test_tune_and_other_workers_continue_after_the_leader_is_killed(on_ray, tmp_
     finally:
         program.kill()
         program.wait()
-        backend.stop()
+        backend.stop(delete=True)

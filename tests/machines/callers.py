@@ -135,7 +135,7 @@ def main(folder: Path, faults: int, seed: str, storage_path: str) -> None:
             act("heal")
     (folder / OVER).touch()
     look_after(calls, None)
-    texts.stop()
+    texts.stop(delete=True)
 
 
 if __name__ == "__main__":

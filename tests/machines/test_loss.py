@@ -60,7 +60,7 @@ with Coordinator.start(scenario) as coordinator:
     texts = rayrdma.get_actor("texts")
     ray.get(texts.append.remote("key", "word"))
     applied = texts.status().applied
-    texts.stop()
+    texts.stop(delete=True)
     tell(["object", time.monotonic() - began, applied])
 """
 

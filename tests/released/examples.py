@@ -30,7 +30,10 @@ class UpgradeStep:
     new: str
 
 
-UPGRADE_STEPS: list[UpgradeStep] = []
+UPGRADE_STEPS = [
+    UpgradeStep("with `stop(delete=True)`", file, ".stop()", ".stop(delete=True)")
+    for file in ("replay_buffer.py", "scheduler.py", "survive_restart.py")
+]
 """The steps, oldest first."""
 
 

@@ -215,4 +215,4 @@ def test_catch_up_commands_on_ray(on_ray, tmp_path):
     for name, content in files_of("move-published").items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_bytes(content)
-    check_mover([], storage_path=tmp_path / "storage").stop()
+    check_mover([], storage_path=tmp_path / "storage").stop(delete=True)

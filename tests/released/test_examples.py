@@ -39,8 +39,8 @@ ON_SHARED_RAY = {
     "trainers.py": r"(1 checkpoint, 1 uploader.*){3}",
 }
 CLEANUP = {
-    "inventory.py": "inventory.stop()\n",
-    "jobs.py": "rayrdma.get_actor(rayrdma.get_actor('jobs').status().pool).stop()\n",
+    "inventory.py": "inventory.stop(delete=True)\n",
+    "jobs.py": "rayrdma.get_actor(rayrdma.get_actor('jobs').status().pool).stop(delete=True)\n",
 }
 """The code that stops what an example leaves running, because the shared Ray outlives it."""
 ON_OWN_RAY = {

@@ -80,7 +80,7 @@ def test_the_names_survive_this_versions_storage_and_backups(unpack: Unpack, sim
         backup.touch()  # the command line checks on the real disk that its argument exists
         assert main(["restore", str(backup), name, "--storage-path", str(copy)]) == 0
     for name in "purse", "treasurer", "scribe":
-        rayrdma.get_actor(name).stop()
+        rayrdma.get_actor(name).stop(delete=True)
     rayrdma.init(storage_path=copy)
     assert rayrdma.get_actor("purse").note() == ["p0@0", "p1@0", "p2@0"]
     assert rayrdma.get_actor("scribe").write() == [LINE] * 3
@@ -106,4 +106,4 @@ def test_the_workers_of_ray_accept_the_names(on_ray: str, tmp_path: Path) -> Non
     unpack_archive("guild", tmp_path)
     check_guild(storage_path=tmp_path / "storage")
     for name in "treasurer", "scribe", "purse":
-        rayrdma.get_actor(name).stop()
+        rayrdma.get_actor(name).stop(delete=True)

@@ -18,4 +18,4 @@ def test_stored_commands_use_the_handles_that_their_module_got_at_import(on_ray,
     till, kiosk = (rayrdma.get_actor(name, storage_path=tmp_path / "storage") for name in ("till", "kiosk"))
     assert kiosk.all() == (["before", "after"], 1)
     for actor in kiosk, till:
-        actor.stop()
+        actor.stop(delete=True)

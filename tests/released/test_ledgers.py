@@ -53,7 +53,7 @@ def test_every_actor_continues(on_ray, tmp_path, monkeypatch, fill, last_rows):
     with rayrdma.Lock("lock", lease=1) as token:
         assert token > LAST_TOKEN
     for name in NAMES:
-        rayrdma.get_actor(name).stop()
+        rayrdma.get_actor(name).stop(delete=True)
 
 
 @pytest.mark.slow
@@ -63,4 +63,4 @@ def test_the_backup_of_a_pooled_actor_opens(on_ray, tmp_path):
     ledger = rayrdma.get_actor("copy", storage_path=tmp_path)
     wait_for(lambda: "overdue" in ledger.all(), "the overdue timer")
     assert ledger.all() == ["first", 2, "transaction", "overdue"]
-    ledger.stop()
+    ledger.stop(delete=True)

@@ -56,4 +56,4 @@ def test_stored_objects_are_as_they_were(on_ray: str, tmp_path: Path, monkeypatc
     pooled.tell(0, "add", 1)
     assert (wait_for(lambda: pooled.heard(3), "its neighbour"), pooled.status().messages.timers) == ([2, "step", 4], 1)
     for one in (settings, jobs, shop, sender, today, get_actor("receiver"), pooled, get_actor("pooled count")):
-        one.stop()
+        one.stop(delete=True)

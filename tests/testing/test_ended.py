@@ -62,8 +62,8 @@ def test_everything_from_a_block_is_refused_after_it(later):
         (lease := jobs.take()).__enter__()
     uses = {
         "Group.join": lambda: group.join(1),
-        "Group.stop": group.stop,
-        "a copy of a Group": copied.stop,
+        "Group.stop": lambda: group.stop(delete=True),
+        "a copy of a Group": lambda: copied.stop(delete=True),
         "Membership.agree": lambda: member.agree("name", 1),
         "Membership.leader": lambda: member.leader(),
         "registers": lambda: write(0, "lamp", 0, 1),

@@ -36,6 +36,7 @@ from rayrdma.actors.replicated.code.ray_guard import SkippedCall
 from rayrdma.actors.replicated.code.shipped_modules import absent_actors, imports_for_actor, running_imports
 from rayrdma.actors.replicated.directory.durability import other_storage_error
 from rayrdma.actors.replicated.directory.history import protect_history
+from rayrdma.actors.replicated.directory.killing import end_actor, keeps_data
 from rayrdma.actors.replicated.directory.lookup import NamedActor, find_or_restore, receiver_of, stop_stand_alone_copy
 from rayrdma.actors.replicated.directory.ray_proxy import hook_ray_kill, publish_proxy, withdraw_proxy
 from rayrdma.actors.replicated.directory.recovery import router_for
@@ -223,21 +224,28 @@ class Handle(Generic[T_co]):
             time.sleep(LEADER_POLL_S)
 
     @unless_the_actor_has_it
-    def stop(self, *, keep_history: bool = False) -> None:
-        """Run the actor's ``__ray_shutdown__`` and ``__del__``, stop it, and delete its state, also from storage.
+    def stop(self, *, delete: bool | None = None, keep_history: bool = False) -> None:
+        """Run the actor's ``__ray_shutdown__`` and ``__del__``, stop it, and discard its state.
 
         Later calls through any handle raise ``ray.exceptions.ActorDiedError``. Stopping an actor again has no effect.
 
         Args:
-            keep_history: whether to leave the stored files, so that ``rayrdma backup --at`` can undo a rollback.
+            delete: whether to delete a stored actor's data and history, which you must say for such an actor. If False,
+                only its processes end, as with ``ray.kill``, and its next use restores it.
+            keep_history: end a stored actor, but leave its files, so that ``rayrdma backup --at`` can undo a rollback.
                 If True, the finalizers do not run. The files are protected for ``keep`` seconds, and at least a day.
                 After that, they are deleted when an actor or pool of that name next starts or stops.
         Raises:
-            UsageError: called from a replicated method.
+            UsageError: called from a replicated method; the actor is stored, and neither option is given; or it is
+                stored in a pool, and ``delete`` is False.
             EnvironmentProblem: the actor's stored state cannot be deleted now.
         """
         forbid_in_method("stop an actor")
         forbid_own_actor(self._origin)
+        if keeps_data(self._info, delete, keep_history):
+            end_actor(self._info)
+            self._router.require_probe()  # otherwise the handle's next write would have an unknown outcome
+            return withdraw_proxy(self._info)
         router, is_moving = self._router, False
         # Only an actor's own processes delete its stored data, so a stored actor that is not running is restored first.
         if can_restore(self._info):
@@ -253,7 +261,7 @@ class Handle(Generic[T_co]):
         router.ref.stop(is_graceful=not keep_history)  # an actor that is rolled back does not end
         if is_moving:
             stop_stand_alone_copy(router.ref)
-        withdraw_proxy(router.ref)
+        return withdraw_proxy(router.ref)
 
 
 class DeferredHandle(Handle):
@@ -382,11 +390,11 @@ class Termination:
         self._handle = handle
 
     def remote(self) -> ray.ObjectRef:
-        """Wait for the handle's calls in flight, stop the actor, and return an ObjectRef of None."""
+        """Wait for the handle's calls in flight, stop the actor, and return an ObjectRef of None. Keep its data."""
         forbid_in_method("stop an actor")
         with contextlib.suppress(*ACTOR_GONE_ERRORS):
             self._handle.__ray_ready__()
-        Handle.stop(self._handle)
+        Handle.stop(self._handle, delete=False)
         return ray.put(None)
 
 

@@ -15,11 +15,9 @@ from rayrdma.actors.replicated.api.handle import Handle
 from rayrdma.actors.replicated.api.unblocking import end_blocking_call, was_ended
 from rayrdma.actors.replicated.caller.call_router import CallRouter
 from rayrdma.actors.replicated.caller.sessions.abandoned_calls import seconds_until
-from rayrdma.actors.replicated.directory.killing import end_actor
 from rayrdma.actors.replicated.directory.lookup import find_running, find_unstored
 from rayrdma.actors.replicated.directory.namespaces import resolve_namespace
 from rayrdma.actors.replicated.directory.pool_registry import describe_running_actors
-from rayrdma.actors.replicated.directory.ray_proxy import withdraw_proxy
 from rayrdma.actors.replicated.hosting.status_collection import collect_blocked_calls
 from rayrdma.actors.replicated.outside.step_context import forbid_own_actor
 from rayrdma.actors.replicated.replica.blocked_leader import RunningCall
@@ -294,13 +292,8 @@ def stop_actor(actor: Handle | str, *, delete: bool = False) -> str:
         # A job without the storage path may have taken the name while the pool was not running. Stop that actor.
         handle = Handle(find_unstored(handle._info.name) or handle._info)
     storage = handle._spec.storage
-    if delete or storage is None:
-        Handle.stop(handle)
-        return ""
-    end_actor(handle._info)
-    handle._router.require_probe()  # otherwise the handle's next write would have an unknown outcome
-    withdraw_proxy(handle._info)
-    return storage.display_path
+    Handle.stop(handle, delete=bool(delete))
+    return "" if delete or storage is None else storage.display_path
 
 
 def _handle_of(actor: object) -> Handle:

@@ -1,4 +1,4 @@
-"""What ``ray.kill`` does to a replicated actor: it ends the actor's processes, and never deletes stored data."""
+"""Ends the processes of a replicated actor, as ``ray.kill`` does. Only a call that says so deletes stored data."""
 
 from __future__ import annotations
 
@@ -11,6 +11,24 @@ from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef, find_runni
 from rayrdma.actors.replicated.caller.refs.ray_actors import SHUTDOWN_TIMEOUT_S, gateways_of, hosts_leader
 from rayrdma.actors.replicated.hosting.last_snapshot import store_snapshot
 from rayrdma.model.errors import UsageError
+
+
+def keeps_data(ref: ActorRef, delete: bool | None, keep_history: bool) -> bool:
+    """Return whether a ``stop`` with these arguments only ends the processes of a stored actor.
+
+    Raises:
+        UsageError: the arguments are invalid, or leave open what happens to stored data.
+    """
+    if not (delete is None or isinstance(delete, bool)):  # a string such as "false" would delete the data
+        raise UsageError(f"delete must be True or False, not {delete!r:.80}")
+    if keep_history and delete is not None:
+        raise UsageError("keep_history=True ends the actor but leaves its files; pass either it or delete")
+    if ref.spec.storage is None or keep_history:
+        return False
+    if delete is None:
+        keep = "leave it in its pool" if ref.method_suffix else "call stop(delete=False)"
+        raise UsageError(f"{ref.name!r} is stored; call stop(delete=True) to delete its data, or {keep} to keep them")
+    return not delete
 
 
 def end_actor(ref: ActorRef) -> None:
@@ -36,7 +54,7 @@ def _running_instance(ref: ActorRef) -> ActorRef | None:
             if ref.follow() is ref:
                 raise UsageError(
                     f"{ref.name!r} is stored in a pool, so it has no process of its own to end; "
-                    "leave it there, or delete it with stop() or rayrdma stop --delete"
+                    "leave it there, or delete it with stop(delete=True) or rayrdma stop --delete"
                 )
     with contextlib.suppress(ValueError, *ACTOR_GONE_ERRORS):
         running = find_running_actor(ref.name)

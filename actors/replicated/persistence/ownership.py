@@ -304,6 +304,6 @@ def end_epoch(storage: Storage, actor_id: str) -> None:
     Args:
         actor_id: the actor's id, which keeps its former pool from recreating it.
     """
-    # A plain stop also deletes what earlier stops have kept. But a pool's holds belong to other actors than its last.
+    # This also deletes what earlier stops have kept. But a pool's holds belong to other actors than its last.
     holds_from = 0 if storage.name.startswith(POOL_NAME_PREFIX) else storage.epoch
     run_storage_steps(open_storage_files(storage.place), end_journal(storage.epoch, actor_id, time.time(), holds_from))

@@ -193,13 +193,14 @@ class Primitive(ActorWrapper):
                 return None
             raise
 
-    def stop(self, *, keep_history: bool = False) -> None:
-        """Stop the primitive and delete its state. Later calls from any process raise ``ActorDiedError``.
+    def stop(self, *, delete: bool | None = None, keep_history: bool = False) -> None:
+        """Stop the primitive and discard its state. Later calls from any process raise ``ActorDiedError``.
 
         Args:
+            delete: whether to delete a stored primitive's data, as in `Handle.stop`.
             keep_history: as in `Handle.stop`.
         """
-        self._actor.stop(keep_history=keep_history)
+        self._actor.stop(delete=delete, keep_history=keep_history)
 
 
 def until_true(method: str, *args: Any, in_turn: bool = True) -> WaitCall:

@@ -25,6 +25,7 @@ from rayrdma.actors.replicated.code.bundle import bundle_class
 from rayrdma.actors.replicated.directory.create import create_stand_alone
 from rayrdma.actors.replicated.directory.existing import check_not_constructing
 from rayrdma.actors.replicated.directory.history import protect_history
+from rayrdma.actors.replicated.directory.killing import end_actor, keeps_data
 from rayrdma.actors.replicated.directory.namespaces import resolve_namespace
 from rayrdma.actors.replicated.hosting.placement import choose_nodes
 from rayrdma.actors.replicated.node.transport import Transport, require_transport, validated_transport
@@ -167,15 +168,18 @@ class Group:
         if spec.memories - len(directory.segments.crashed()) < majority(spec.memories):
             directory.mark_majority_lost()
 
-    def stop(self, *, keep_history: bool = False) -> None:
-        """Stop the group for all participants, and delete everything that it has agreed on.
+    def stop(self, *, delete: bool | None = None, keep_history: bool = False) -> None:
+        """Stop the group for all participants, and discard everything that it has agreed on.
 
         Args:
+            delete: whether to delete a stored group's data, as in `Handle.stop`.
             keep_history: as in `Handle.stop`.
         """
+        if keeps_data(self._info, delete, keep_history):
+            return end_actor(self._info)
         if keep_history:
             protect_history(self._info)
-        self._info.stop()
+        return self._info.stop()
 
 
 class Membership:

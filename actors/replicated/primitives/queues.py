@@ -318,7 +318,7 @@ class Queue(Primitive):
         return 0 < self.maxsize <= self.qsize()
 
     def shutdown(self, force: bool = False, grace_period_s: int = 5) -> None:
-        """Stop the queue and delete its items. This is an alias of `stop`, for compatibility with Ray's queue.
+        """Call `stop` without arguments, for compatibility with Ray's queue. A stored queue refuses that.
 
         Args:
             force: ignored. The queue always stops without a grace period.

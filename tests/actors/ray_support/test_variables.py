@@ -105,7 +105,7 @@ def test_a_constructor_and_the_methods_agree_on_a_real_ray(on_ray, tmp_path):
 
         service = Service.options(name="service").remote()
         seen, storage = service.both(), service.status().storage
-        service.stop()
+        service.stop(delete=True)
         assert seen == (("a/", "z"),) * 2, seen
         assert storage.startswith({str(tmp_path)!r}) and "Z_JOB" not in os.environ, storage
     """

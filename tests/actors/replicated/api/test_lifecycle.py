@@ -94,7 +94,7 @@ def test_the_finalizers_run_once_with_the_last_state(simulated_cluster, path, op
     buffer.add(2)
     assert buffer.__ray_call__(lambda self: self).rows == [1, 2]
     assert events(path) == ["init"]
-    simulated_cluster.run(buffer.stop, buffer.__ray_terminate__.remote)
+    simulated_cluster.run(lambda: buffer.stop(delete=True), lambda: buffer.stop(delete=True))
     simulated_cluster.restart()
     assert events(path) == ["init", "shutdown 1 2", "del 1 2"]
 
@@ -109,7 +109,7 @@ def test_an_upgrade_finalizes_no_copy(simulated_cluster, path):
 
     buffer = create(Buffer.__base__, path)
     buffer.upgrade(Buffer)
-    buffer.stop()
+    buffer.stop(delete=True)
     assert events(path) == ["init", "shutdown new", "del new"]
 
 
@@ -127,11 +127,11 @@ def test_an_expiry_is_graceful_and_a_kill_is_not(simulated_cluster, path, pool):
 def test_a_finalizer_that_raises_or_hangs_gets_one_line(simulated_cluster, path, caplog, pool, row, line):
     buffer, neighbour = (create(Buffer, path, pool=pool) for _ in range(2))
     buffer.add(row)
-    buffer.stop()
+    buffer.stop(delete=True)
     assert f"Buffer.__ray_shutdown__ {line}" in caplog.text
     with pytest.raises(ray.exceptions.ActorDiedError):
         buffer.count()
-    neighbour.stop()
+    neighbour.stop(delete=True)
     assert events(path)[2:] == [f"shutdown {row}", *["del raise"] * (row == "raise"), "shutdown", "del"]
 
 
@@ -140,7 +140,7 @@ def test_a_second_stop_waits_for_the_finalizers(simulated_cluster, path):
     buffer = create(Buffer, path)
     for _ in range(20):
         buffer.add("slow")
-    simulated_cluster.run(buffer.stop, lambda: (time.sleep(1), buffer.stop()))
+    simulated_cluster.run(buffer.stop, lambda: (time.sleep(1), buffer.__ray_terminate__.remote()))
     assert [line.split()[0] for line in events(path)] == ["init", "shutdown", "del"]
 
 
@@ -162,7 +162,7 @@ def test_a_finalizer_can_call_the_actors_in_its_state(simulated_cluster):
     office = Office.remote()
     member = create(Member)
     member.keep(lambda self, office: office, office)
-    member.stop()
+    member.stop(delete=True)
     assert ray.get(office.noted.remote()) == ["left"]
 
 
@@ -285,7 +285,7 @@ def test_a_thread_that_outlives_its_call_is_refused_and_ended(pool):
         mailer.start("joined")
         assert mailer.start("awaited") == (14, ["letter", "letter"])
     finally:
-        mailer.stop()
+        mailer.stop(delete=True)
 
 
 def test_a_kill_keeps_the_calls_of_a_joined_leader(simulated_cluster):

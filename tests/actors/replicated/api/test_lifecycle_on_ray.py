@@ -39,7 +39,7 @@ def test_ten_processes_that_race_run_the_constructor_once(tmp_path):
     ray.get([each.race.remote() for each in racers])
     results = Results.remote(log=tmp_path)
     count = results.__len__()
-    results.stop()
+    results.stop(delete=True)
     assert (count, len([*tmp_path.iterdir()])) == (10, 1)
 
 
@@ -68,7 +68,7 @@ def test_the_runtime_context_has_one_id_and_name(tmp_path, monkeypatch, pool):
     if pool is None:
         ray.kill(member)  # the next call restores it
     seen = member.look()
-    member.stop()
+    member.stop(delete=True)
     assert seen == [(member._actor_id.hex(), "member")] * 4
 
 
@@ -82,7 +82,7 @@ def test_an_actor_ends_although_its_finalizer_kills_its_process(tmp_path, pool, 
             os._exit(1)
 
     fragile = Fragile.remote()
-    fragile.stop()
+    fragile.stop(delete=True)
     with pytest.raises(ray.exceptions.ActorDiedError):
         fragile.__ray_ready__()
     assert len([*tmp_path.iterdir()]) in attempts
@@ -93,7 +93,7 @@ import sys, ray, rayrdma
 ray.init(sys.argv[1], namespace="job")
 Kept, Stopped, Tied = (rayrdma.replicated(replicas=1)(type(name, (list,), {})) for name in ("Kept", "Stopped", "Tied"))
 Kept.remote()
-Stopped.remote().stop()
+Stopped.remote().stop(delete=True)
 Tied.options(ends_with_job=True).remote()
 Tied.options(ends_with_job=True, name="Tied", storage_path=sys.argv[2], flush_seconds=60).remote().append(7)
 """
@@ -103,10 +103,10 @@ def test_an_actor_ends_with_its_job_on_request_and_otherwise_gets_a_warning(tmp_
     (warning,) = (line for line in run_job(JOB, tmp_path).stderr.splitlines() if "ends_with_job" in line)
     wait_for(lambda: not any("Tied" in name for name in actor_names()), "the end of the job's actors")
     (kept,) = (name for name in actor_names() if name.startswith("Kept"))
-    rayrdma.get_actor(kept).stop()
+    rayrdma.get_actor(kept).stop(delete=True)
     stored = rayrdma.get_actor("Tied", "job", tmp_path)
     last = stored.pop()
-    stored.stop()
+    stored.stop(delete=True)
     assert last == 7
     assert f"1 unnamed replicated actor(s) running, with their processes and resources: {kept};" in warning
 

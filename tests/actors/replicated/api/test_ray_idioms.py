@@ -35,7 +35,7 @@ def create():
 
     yield create
     for handle in handles:
-        handle.stop()
+        handle.stop(delete=True)
 
 
 def tally_class():
@@ -163,7 +163,7 @@ def test_current_actor_is_the_actors_own_handle(pool):
         ray.kill(child)
         ray.kill(parent)
         if pool:
-            rayrdma.get_actor(child._info.log.name).stop()
+            rayrdma.get_actor(child._info.log.name).stop(delete=True)
 
 
 def test_a_handle_in_the_state_keeps_a_plain_actor_alive(create):

@@ -113,7 +113,7 @@ def test_a_state_holds_one_handle_of_each_actor(simulated_cluster, pool):
     assert [hits.meet(peer) for peer in (other, other, hits)] == [1, 1, 2]
     simulated_cluster.restart()
     assert hits.meet(rayrdma.get_actor("other")) == 2
-    other.stop()
+    other.stop(delete=True)
     assert rayrdma.replicated(pool=pool)(Hits).options(name="other").remote() != other
 
 

@@ -73,8 +73,8 @@ def test_ten_web_workers_import_the_module_at_once(on_ray, tmp_path):
         assert hits.add() == 210
         assert hits.ask_workers() == [210, 210]
         audit = rayrdma.get_actor("audit", storage_path={storage!r})
-        hits.stop()
-        audit.stop()
+        hits.stop(delete=True)
+        audit.stop(delete=True)
     """
     run_jobs(tmp_path, restore)
 
@@ -87,8 +87,8 @@ def test_a_task_creates_the_actor_of_a_module_that_only_it_imports(on_ray, tmp_p
         from importer import Importer
         importer = Importer.remote()
         print(importer.run())
-        importer.stop()
-        rayrdma.get_actor("created-by-a-task").stop()
+        importer.stop(delete=True)
+        rayrdma.get_actor("created-by-a-task").stop(delete=True)
     """
     assert run_jobs(tmp_path, program) == ["0"]
 
@@ -102,7 +102,7 @@ def test_a_ray_client_imports_the_module(on_ray, tmp_path):
         ray.get(ray.remote(num_cpus=0)(lambda: rayrdma.stop_actor(hits)).remote())
         hits.status()  # a read restores the actor; a write so soon after the last one would have an unknown outcome
         assert hits.add() == 2
-        hits.stop()
+        hits.stop(delete=True)
     """
     with client_server() as address:
         connect = f"ray.init({address!r}, namespace='web', log_to_driver=False)"

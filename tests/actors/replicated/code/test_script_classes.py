@@ -217,7 +217,7 @@ try:
     assert ray.get(echo.echo.options(num_returns=2).remote(ray.put(Stage.PAID))) == [True, Stage.PAID]
     assert ray.get(ray.get_actor("echo").echo.remote(Stage.PAID)) == (True, Stage.PAID)
 finally:
-    echo.stop()
+    echo.stop(delete=True)
 """
 
 

@@ -34,7 +34,7 @@ COUNTS = list(range(1, TIMES + 1))
 def tally(on_ray: str) -> Iterator[Handle]:
     tally = Tally.remote()
     yield tally
-    tally.stop()
+    tally.stop(delete=True)
 
 
 def count(add: Callable[[str], int], name: str) -> list[int]:
@@ -135,7 +135,7 @@ def test_a_fork_that_cannot_follow_a_restore_names_the_remedy(on_ray: str, tmp_p
     restored.set()
     errors = early.result(), Fork(failure).result()
     assert successor.add("child") == 2
-    successor.stop()
+    successor.stop(delete=True)
     assert all(error.endswith("gunicorn without --preload") for error in errors), errors
 
 

@@ -141,7 +141,7 @@ def test_the_gateway_of_an_emptied_node_keeps_serving(world, node, spare):
     assert in_client(world, call_while_the_log_moves, node=world.kernel.nodes[node]).result() == [*range(2, 17)]
     assert becomes_healthy(tally)
     assert len(tally.status().replicas) == 3
-    tally.stop()
+    tally.stop(delete=True)
     time.sleep(1)
     assert not world.ray.actor_processes()
 

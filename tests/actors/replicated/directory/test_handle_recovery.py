@@ -83,8 +83,8 @@ def test_a_late_mover_does_not_stop_an_actor_that_was_lost_after_its_move(monkey
     try:
         assert tally.add("key") == 2
     finally:
-        tally.stop()
-        neighbour.stop()
+        tally.stop(delete=True)
+        neighbour.stop(delete=True)
 
 
 @pytest.mark.sampled
@@ -101,7 +101,7 @@ def test_a_watch_warns_when_its_actor_is_stopped(pool_name: str | None, caplog: 
     )
     tally.add("key")
     wait_for(lambda: not tally.status().failures, "the callback to succeed")
-    tally.stop()
+    tally.stop(delete=True)
     wait_for(lambda: "on_change of watched.count has ended: " in caplog.text, "the warning")
     with pytest.raises(ValueError, match="there is no replicated actor"):
         rayrdma.get_actor("watched")
@@ -121,5 +121,5 @@ def test_a_stopped_actor_leaves_no_connection_in_its_caller() -> None:
     assert (tally.add("key"), ray.get(tally.add.remote("key"))) == (1, 2)
     tally.count.options(stale=True)("key")
     assert unix_sockets() - before
-    tally.stop()
+    tally.stop(delete=True)
     wait_for(lambda: not unix_sockets() - before, "the connections to be closed")

@@ -5,6 +5,7 @@ import ray
 from ray.exceptions import RayActorError
 
 import rayrdma
+from rayrdma.actors.replicated.directory.namespaces import running_actor_names
 from rayrdma.testing import SimulatedCluster
 
 
@@ -58,7 +59,7 @@ def test_an_actor_whose_calls_cannot_be_stored_keeps_running():
 def test_an_actor_that_is_stored_in_a_pool_is_refused():
     with SimulatedCluster():
         tally = Tally.options(name="tally", pool="pool").remote()
-        with pytest.raises(rayrdma.UsageError, match=r"delete it with stop\(\) or rayrdma stop --delete$"):
+        with pytest.raises(rayrdma.UsageError, match=r"delete it with stop\(delete=True\) or rayrdma stop --delete$"):
             ray.kill(tally)
         assert tally.add() == 1
 
@@ -72,3 +73,33 @@ def test_each_restart_ends_the_present_leader():
             ray.kill(tally, no_restart=False)
             cluster.advance(1)
             assert (tally.add(), tally.status().leader.pid != leader) == (count, True)
+
+
+@pytest.mark.parametrize("kind", ["stand-alone", "pooled", "primitive", "group", "pool"])
+def test_only_a_stop_that_says_so_deletes_stored_data(world, kind):
+    rayrdma.init(world.disk.path)
+    stored = {
+        "stand-alone": lambda: Tally.options(name="it").remote(),
+        "pooled": lambda: Tally.options(name="it", pool="pool").remote(),
+        "primitive": lambda: rayrdma.Counter("it"),
+        "group": lambda: rayrdma.Group("it"),
+        "pool": lambda: rayrdma.get_actor(Tally.options(name="it", pool="pool").remote().status().pool),
+    }[kind]()
+    with pytest.raises(rayrdma.UsageError, match=r"is stored; call stop\(delete=True\) to delete its data, or .* keep"):
+        stored.stop()
+    for options in {"delete": "no"}, {"delete": True, "keep_history": True}:
+        with pytest.raises(rayrdma.UsageError, match="delete"):
+            stored.stop(**options)
+    rayrdma.get_actor("it")
+    stored.stop(delete=True)
+    with pytest.raises(ValueError, match="there is no replicated actor"):
+        rayrdma.get_actor("it")
+
+
+def test_the_other_ways_to_stop_keep_stored_data(world):
+    tally = Tally.options(name="tally", storage_path=world.disk.path).remote()
+    for count, stop in enumerate([lambda: tally.stop(delete=False), tally.__ray_terminate__.remote], start=1):
+        assert tally.add() == count
+        stop()
+        assert not running_actor_names()
+    assert tally.add() == 3

@@ -80,13 +80,13 @@ def test_a_stored_actor_keeps_its_name_while_it_is_not_running(world, stored, fi
     with pytest.raises(ValueError, match="there is a replicated actor 'tally' already"):
         again.remote()
     assert rayrdma.get_actor("tally").add() == (3 if first is None else 2)
-    tally.stop()
+    tally.stop(delete=True)
     stored(pool=second)
 
 
 def test_a_name_that_becomes_free_during_a_creation_is_not_taken_twice(world):
     def replace_with_a_pooled_actor():
-        first.stop()
+        first.stop(delete=True)
         assert Tally.options(name="tally", pool="pool").remote().add() == 1
 
     first, list_names = Tally.options(name="tally").remote(), create.actor_names

@@ -119,9 +119,9 @@ def test_a_full_disk_fails_only_the_lookups_that_depend_on_it(
     pooled, alone = rayrdma.replicated(pool="healthy")(Shop), rayrdma.replicated(Shop)
     with contextlib.ExitStack() as cleanup:
         shop = stored.options(name="stored").remote()
-        cleanup.callback(shop.stop)
-        cleanup.callback(pooled.options(name="pooled").remote().stop)
-        cleanup.callback(alone.options(name="alone").remote().stop)
+        cleanup.callback(shop.stop, delete=True)
+        cleanup.callback(pooled.options(name="pooled").remote().stop, delete=True)
+        cleanup.callback(alone.options(name="alone").remote().stop, delete=True)
         assert shop.sell(1) == 1
         cleanup.callback(setattr, clean_world.disk, "full", False)
         clean_world.disk.full = True

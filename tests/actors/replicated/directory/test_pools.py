@@ -65,7 +65,7 @@ def test_they_are_found_shown_and_stopped_by_their_names(on_ray, capfd):
     assert "a/b Counter() pool rayrdma.pool.default" in shown
     assert main(["status", "--json"]) == 0
     assert [each["name"] for each in json.loads(capfd.readouterr().out)] == ["rayrdma.pool.default", *odd]
-    counters[1].stop()
+    counters[1].stop(delete=True)
     anew = rayrdma.Counter("a\nb")
     for call in (
         counters[1].add,
@@ -77,7 +77,7 @@ def test_they_are_found_shown_and_stopped_by_their_names(on_ray, capfd):
             call()
     assert anew.add() == 1
     for counter in *counters, anew:
-        counter.stop()
+        counter.stop(delete=True)
 
 
 def test_who_make_one_name_in_several_pools_at_once_get_one_object(clean_world):
@@ -86,9 +86,9 @@ def test_who_make_one_name_in_several_pools_at_once_get_one_object(clean_world):
         for name in map(str, range(10)):
             made = list(threads.map(lambda pool_name, name=name: rayrdma.Counter(name, pool=pool_name), "abab"))
             assert [counter.add() for counter in made] == [1, 2, 3, 4]
-            made[0].stop()
+            made[0].stop(delete=True)
     for counter in first:
-        counter.stop()
+        counter.stop(delete=True)
 
 
 @pytest.mark.parametrize(
@@ -140,7 +140,7 @@ def test_a_step_over_several_is_all_or_nothing(clean_world):
             step()
     assert rayrdma.transaction(a.get, b.get, count.value) == [2, 9, 1]
     for each in a, b, count, receipts, lock, apart:
-        each.stop()
+        each.stop(delete=True)
 
 
 def test_ttl_ends_what_nobody_calls_holds_or_waits_for(clean_world):
@@ -214,7 +214,7 @@ def test_each_keeps_its_own_version_and_one_leaves_for_a_module_that_the_pool_la
         assert ran.returncode == 0, ran.stderr
     assert (len(things), things._actor.status().moved) == (2, "its pool's processes lack a module that another job has")
     for name in "first", "second", "things":
-        rayrdma.get_actor(name).stop()
+        rayrdma.get_actor(name).stop(delete=True)
 
 
 @pytest.mark.slow
@@ -241,7 +241,7 @@ def test_the_next_cluster_has_each_of_them_and_each_has_a_backup(on_ray, tmp_pat
     a, b = rayrdma.get_actor("a"), rayrdma.get_actor("b")
     assert (a.get(), b.get()) == (1, 6)
     for each in a, b:
-        each.stop()
+        each.stop(delete=True)
     wait_for(lambda: not running_actor_names(), "the pool to end")
     assert gone("a")
 

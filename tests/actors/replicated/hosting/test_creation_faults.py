@@ -86,7 +86,7 @@ def test_a_creation_that_loses_a_node_can_be_repeated_at_once(clean_world):
         Tally.options(name="tally").remote()
     tally = Tally.options(name="tally").remote()
     assert tally.add() == 1
-    tally.stop()
+    tally.stop(delete=True)
 
 
 @pytest.mark.parametrize("node", [0, 1])

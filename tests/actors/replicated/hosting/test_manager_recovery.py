@@ -79,7 +79,7 @@ def test_a_manager_that_restarts_without_its_storage_says_so_and_recovers(
         wait_for(lambda: (status := shop.status()).whole and not status.failures, "the manager to recover")
         assert shop_in(storage).sell(1) == 4
     finally:
-        shop.stop()
+        shop.stop(delete=True)
 
 
 def test_a_stop_that_cannot_reach_the_storage_is_completed_later(clean_world: Any) -> None:
@@ -87,7 +87,7 @@ def test_a_stop_that_cannot_reach_the_storage_is_completed_later(clean_world: An
     assert shop.sell(3) == 3
     with moved_away(storage):
         with pytest.raises(rayrdma.EnvironmentProblem, match=r"^[^\n]*will finish stopping when it can: [^\n]*$"):
-            shop.stop()
+            shop.stop(delete=True)
         assert "shop" in actor_names()
     wait_for(lambda: "shop" not in actor_names(), "the stop to complete")
     with pytest.raises(ValueError, match="there is no replicated actor 'shop'"):
@@ -118,7 +118,7 @@ def test_a_stored_actor_comes_back_after_its_shared_memory_was_removed(
             assert shop.sell(0) == sold
             assert directory_of(shop) == directory_of(found)
     finally:
-        shop.stop()
+        shop.stop(delete=True)
 
 
 def test_the_name_of_an_actor_that_is_not_stored_is_released_with_its_shared_memory(clean_world: Any) -> None:
@@ -127,7 +127,7 @@ def test_the_name_of_an_actor_that_is_not_stored_is_released_with_its_shared_mem
     remove_shared_memory(shop)
     shop = shop_in(None, replicas=1)
     assert shop.sell(1) == 1
-    shop.stop()
+    shop.stop(delete=True)
 
 
 @pytest.mark.slow

@@ -102,7 +102,7 @@ for pid in (ray.get(site.pid.remote()), tally.status().replicas["tally"].pid):  
 cluster.remove_node(nodes[1], allow_graceful=False)
 last = ray.get([trainers[rank].agree.remote("last", rank) for rank in (0, 2)])
 assert last[0][0] == last[1][0]
-rayrdma.Group("trainers").stop()
+rayrdma.Group("trainers").stop(delete=True)
 use_until(machines=2)
 fourth = cluster.add_node(resources={"fourth": 1}, object_store_memory=2**27, include_dashboard=False)
 use_until(machines=3)
@@ -135,7 +135,7 @@ assert (alone.add(), ray.get(by_ray.add.remote())) == (1, 2)
 cluster.remove_node(nodes[2], allow_graceful=False)
 use_until(machines=2)
 assert (alone.now(), alone.add(), by_ray.status().name, ray.get(by_ray.add.remote())) == (2, 3, "alone", 4)
-alone.stop()
+alone.stop(delete=True)
 assert tally.status().lacks == "1 more node and enough free shared memory"
 assert told == list(range(2, 2 + len(told))), told
 assert ray.get(tally.now.remote()) == told[-1]
@@ -144,8 +144,8 @@ try:
         ray.get(pair.add.remote())
 except rayrdma.EnvironmentProblem as error:
     assert "a majority of the actor's log copies was lost" in str(error)
-pair.stop()
-tally.stop()
+pair.stop(delete=True)
+tally.stop(delete=True)
 try:
     rayrdma.replicated(machines=3)(Tally).options(name="another").remote()
 except rayrdma.UsageError as error:

@@ -79,7 +79,7 @@ def test_a_secret_is_seen_nowhere_and_can_be_rotated(
     seen.append("".join([*capfd.readouterr(), caplog.text]).encode())
     assert [index for index, data in enumerate(seen) if SECRET.encode() in data or ROTATED.encode() in data] == []
     for name in "sender", "shop", "other":
-        rayrdma.get_actor(name, storage_path=rotated).stop()
+        rayrdma.get_actor(name, storage_path=rotated).stop(delete=True)
     wait_for(lambda: not running_actor_names(), "the pool to end")
 
 

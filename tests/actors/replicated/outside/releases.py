@@ -89,7 +89,7 @@ def found_branch():
     try:
         return branch.total()
     finally:
-        branch.stop()
+        branch.stop(delete=True)
 
 class Branch:
     def total(self):

@@ -140,7 +140,7 @@ def test_an_actor_is_created_once_and_ends_with_its_creator(cluster, options):
     ray.get(created)
     office = actor.get()
     assert ray.get(office.noted.remote())[:3] == [2, "attempt", "attempt"]
-    actor.stop()
+    actor.stop(delete=True)
     if "lifetime" in options:
         assert ray.get(office.noted.remote())
     else:

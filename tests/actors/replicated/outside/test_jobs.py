@@ -67,7 +67,7 @@ def test_a_fix_reaches_the_tasks(on_ray, tmp_path):
         assert orders.block("setting", "OWN", runtime_env=dict(env_vars=dict(OWN="given"))) == ("given", 20)
         assert orders.block("can_import", "hooks") and not orders.block("can_import", "bazaar.tariff_1")
         assert orders.block("found_branch") == (2, 20)
-        orders.stop()
+        orders.stop(delete=True)
     """
     job(write_release(tmp_path / "second", 2), fix, working_dir=".")
 
@@ -99,6 +99,6 @@ def test_a_restore_by_an_unrelated_job_loses_no_call(on_ray, tmp_path):
         orders.start("variable", "setting", "DATABASE")
         assert until(lambda: orders.result("variable")) == ("new", 10)
         assert not failing()
-        orders.stop()
+        orders.stop(delete=True)
     """
     job(tmp_path, complete)

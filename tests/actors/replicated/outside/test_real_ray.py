@@ -39,7 +39,7 @@ pytestmark = [pytest.mark.live, pytest.mark.slow, pytest.mark.versions]
 def actor(on_ray, tmp_path):
     actor = create(Async, [ray.put("first")], name="caller", storage_path=str(tmp_path))
     yield actor
-    actor.stop()
+    actor.stop(delete=True)
 
 
 def kill_leader(actor):
@@ -64,7 +64,7 @@ def test_references_and_handles_survive_a_kill(actor):
     notes = actor.run(lambda self: ray.get([self.office.noted.remote(), self.room.noted.remote()]))
     assert notes == [["told", "awaited"], [8]]
     ray.kill(office)
-    actor.stop()
+    actor.stop(delete=True)
     with pytest.raises(ActorDiedError):  # noqa: PT012
         for _ in range(100):  # Ray kills it in the background
             ray.get(room.note.remote("late", 0.1))
@@ -99,7 +99,7 @@ def test_an_actor_gets_several_results_from_itself(on_ray):
 
     actor = create(Pairs, name="pairs")
     assert actor.both() == [1, 2, 1, 2]
-    actor.stop()
+    actor.stop(delete=True)
 
 
 def test_a_reference_keeps_its_identity(actor):

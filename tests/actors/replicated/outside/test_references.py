@@ -260,7 +260,7 @@ def test_stopping_either_actor_ends_the_wait(cluster):
     ):
         result = actor.wait.remote(call)
         cluster.advance(1)
-        stopped.stop()
+        stopped.stop(delete=True)
         with pytest.raises(ActorDiedError):
             ray.get(result, timeout=10)
 

@@ -46,7 +46,7 @@ def test_a_registered_serializer_is_honoured(on_ray, tmp_path, registrar):
         actor = rayrdma.get_actor("clients", storage_path=str(tmp_path))
         assert actor.get().name == "a"
     finally:
-        actor.stop()
+        actor.stop(delete=True)
 
 
 @pytest.mark.live
@@ -62,7 +62,7 @@ def test_the_state_can_hold_a_dataset(on_ray):
         with pytest.raises(rayrdma.UsageError, match="cannot execute a Ray Dataset"):
             actor.run(lambda self: self.kept.take_all())
     finally:
-        actor.stop()
+        actor.stop(delete=True)
         for named in ray.util.list_named_actors(all_namespaces=True):  # Ray Data's own actors are detached
             if any(word in named["name"].lower() for word in ("stats", "autoscal", "locationtracker")):
                 ray.kill(ray.get_actor(**named))

@@ -99,7 +99,7 @@ def test_calls_wait_for_a_bucket_and_nothing_is_lost(on_ray: str, server: Server
     lose("shop", find_running_actor("shop").status().leader.pid)
     shop = rayrdma.replicated(storage_path=server.uri)(Shop).options(name="shop", get_if_exists=True).remote()
     assert shop.sell(32) == 63
-    shop.stop()
+    shop.stop(delete=True)
 
 
 @pytest.mark.parametrize("fault", ["refuses", "disappears"])
@@ -132,7 +132,7 @@ def test_a_bucket_that_fails_under_load_loses_nothing(on_ray: str, server: Serve
     lose("shop", find_running_actor("shop").status().leader.pid)
     shop = rayrdma.get_actor("shop", storage_path=server.uri)
     assert shop.sell(0) == len(acknowledged)
-    shop.stop()
+    shop.stop(delete=True)
 
 
 def test_a_pool_is_found_in_a_bucket_by_the_name_of_one_of_its_objects(on_ray: str, server: Server) -> None:
@@ -143,7 +143,7 @@ def test_a_pool_is_found_in_a_bucket_by_the_name_of_one_of_its_objects(on_ray: s
     lose((status := shop.status()).pool, status.leader.pid)
     shop = rayrdma.get_actor("shop", storage_path=uri)
     assert shop.sell(2) == 3
-    shop.stop()
+    shop.stop(delete=True)
     wait_for(lambda: not running_actor_names(), "the pool to end, which takes its storage")
 
 
@@ -164,7 +164,7 @@ def test_large_arrays_are_stored_in_a_bucket_once_and_restored(on_ray: str, serv
     lose("samples", samples.status().leader.pid)
     samples = stored.remote()
     assert samples.add() == [100_000, 200_000, 300_000, 200_000]
-    samples.stop()
+    samples.stop(delete=True)
 
 
 def test_a_blob_takes_one_upload_and_one_download_and_a_heartbeat_passes_the_uploads(server: Server) -> None:
@@ -215,4 +215,4 @@ def test_a_leaders_heartbeats_continue_while_its_blob_is_uploaded(on_ray: str, s
         finally:
             released.set()
         ray.get(kept)
-        keeper.stop()
+        keeper.stop(delete=True)

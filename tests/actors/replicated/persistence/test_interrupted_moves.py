@@ -83,18 +83,18 @@ def stop_during_the_repeated_move(world):
     wait_for(lambda: waiting)
     caller = in_client(world, lambda: items(world), node=node)
     time.sleep(2)
-    notes.stop()
+    notes.stop(delete=True)
     waiting.clear()
     assert caller.result() == "found, but stopped"
     assert in_client(world, lambda: items(world), node=node).result() is None
 
 
 def reused_name(world):
-    interrupt_after_publication(world).stop()
+    interrupt_after_publication(world).stop(delete=True)
     create(world).add("new")
     move_out(world)
     assert items(world) == ["new"]
-    get(world).stop()
+    get(world).stop(delete=True)
     restart_cluster(world)
     assert items(world) is None
 
@@ -103,7 +103,7 @@ def pool_from_a_backup(world):
     create(world).add(1)
     backup = backups._stand_alone_backup(world.disk.path, POOL, None)
     move_out(world)
-    get(world).stop()
+    get(world).stop(delete=True)
     restart_cluster(world)
     backups._write_new_epoch(actor_path_of(world.disk.path, POOL), backup.about, backup)
     assert items(world) == [1]
@@ -142,7 +142,7 @@ def test_a_pool_is_not_restored_until_an_obsolete_stop_marker_is_gone(world):
 
 @pytest.mark.slow
 def test_a_damaged_stop_marker_neither_revives_nor_deletes_the_actor(world):
-    interrupt_after_publication(world).stop()
+    interrupt_after_publication(world).stop(delete=True)
     (marker,) = own_files(world)
     path = actor_path_of(world.disk.path, "notes")
     open_storage_files(path)._put(Path(path, marker), b"damaged")
@@ -191,7 +191,7 @@ def test_a_moving_actor_is_listed_once(world, step):
 
 @pytest.mark.slow
 def test_a_stopped_actor_is_neither_listed_nor_backed_up_from_its_frozen_record(world, tmp_path):
-    interrupt_after_publication(world).stop()
+    interrupt_after_publication(world).stop(delete=True)
     assert listed(world) == ["neighbour", POOL]
     with pytest.raises(rayrdma.UsageError, match="there is no actor 'notes'"):
         backups.back_up(world.disk.path, "notes", tmp_path / "backup")
@@ -208,7 +208,7 @@ def test_stopping_an_actor_whose_move_fails_deletes_what_the_move_has_stored(wor
     move_out(world)
     with pytest.raises(MoveFailed):
         notes.get()
-    notes.stop()
+    notes.stop(delete=True)
     stopped = True
     assert items(world) is None
 
@@ -218,7 +218,7 @@ def test_stopping_a_frozen_record_reports_that_another_cluster_runs_the_actor(wo
     def stop():
         get(world, "neighbour")
         with pytest.raises(rayrdma.EnvironmentProblem, match="stop it there"):
-            get(world).stop()
+            get(world).stop(delete=True)
 
     notes = interrupt_after_publication(world)
     world.start_another_cluster([node := world.kernel.add_node()])
@@ -231,6 +231,6 @@ def test_stopping_a_frozen_record_reports_that_another_cluster_runs_the_actor(wo
 def test_a_stop_without_a_response_from_the_manager_is_final(world):
     notes = interrupt_after_publication(world)
     before(world, manager_actor.ActorManager, "_delete", lambda: time.sleep(600))
-    notes.stop()
+    notes.stop(delete=True)
     restart_cluster(world)
     assert items(world) is None

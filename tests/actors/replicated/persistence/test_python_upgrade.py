@@ -51,14 +51,14 @@ ray.init("local", num_cpus=2, include_dashboard=False)
 jobs = shop.Jobs.options(name="jobs", storage_path="running").remote()
 jobs.put("a"), jobs.put("b")
 shutil.copytree("running", "stored")  # before a snapshot covers the calls, so that the restore has to verify them
-jobs.stop()
+jobs.stop(delete=True)
 """
 RESTORE = """
 import ray, rayrdma
 ray.init()
 jobs = rayrdma.get_actor("jobs", storage_path="stored", take_over=True)
 print(jobs.put("c"))
-jobs.stop()
+jobs.stop(delete=True)
 """
 
 

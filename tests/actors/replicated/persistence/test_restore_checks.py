@@ -405,4 +405,4 @@ def test_an_exception_with_its_own_constructor_arrives_through_ray(on_ray, pool)
     with pytest.raises(Declined, match="visa: no money") as raised:
         ray.get(ledger.charge.remote("visa"))
     assert raised.value.card == "visa"
-    ledger.stop()
+    ledger.stop(delete=True)

@@ -54,7 +54,7 @@ def test_a_rollback_to_the_wrong_time_can_be_undone(world, restore_at, pool):
         restore_at(times[value])
         assert actor["value"] == value
         times[f"after {value}"] = write(actor, f"after {value}")
-    actor.stop()
+    actor.stop(delete=True)
     (marker,) = stored_files(world)
     assert marker.endswith("claim-end")
 
@@ -62,7 +62,7 @@ def test_a_rollback_to_the_wrong_time_can_be_undone(world, restore_at, pool):
 @in_any_layout
 def test_a_plain_stop_deletes_the_history(restore_at, pool):
     then = write(actor := rayrdma.Dict("it", pool=pool), 1)
-    actor.stop()
+    actor.stop(delete=True)
     wait_for_empty_pools()
     with pytest.raises(rayrdma.UsageError, match="there is no actor 'it'"):
         restore_at(then)
@@ -100,7 +100,7 @@ def test_the_end_of_a_later_pool_leaves_the_history(restore_at):
     then = write(actor := rayrdma.Dict("it"), 1)
     actor.stop(keep_history=True)
     wait_for_empty_pools()
-    rayrdma.Dict("other").stop()
+    rayrdma.Dict("other").stop(delete=True)
     wait_for_empty_pools()
     assert restore_at(then)["value"] == 1
 

@@ -52,7 +52,7 @@ def test_a_restore_that_finds_a_port_closed_keeps_what_is_stored(
     try:
         assert shop.sell(1) == 8
     finally:
-        shop.stop()
+        shop.stop(delete=True)
 
 
 @pytest.mark.slow

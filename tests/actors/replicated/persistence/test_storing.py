@@ -351,12 +351,12 @@ def test_the_next_cluster_finds_an_object_by_its_name(
         rayrdma.get_actor("shpo")
     again = rayrdma.Dict("settings")
     assert dict(again) == {"rate": 0.1}
-    again.stop()
+    again.stop(delete=True)
     rayrdma.init(storage_path=tmp_path, keep=60)
     shop = rayrdma.get_actor("shop")
     assert find_running_actor("shop").spec.storage.keep == 60
     assert (shop.sell(4), len(shop.status().replicas)) == (7, 2)
-    shop.stop()
+    shop.stop(delete=True)
     with pytest.raises(ValueError, match="there is no replicated actor 'shop'"):
         rayrdma.get_actor("shop")
 
@@ -377,12 +377,12 @@ def test_a_handle_goes_on_with_an_object_that_was_lost(
         shop.sell(100)
     monkeypatch.setattr("rayrdma.actors.replicated.caller.call_router.PROBE_AFTER_IDLE_S", 0)
     assert (shop.sell(1), idle.sell(1), ray.get(remote.sell.remote(1))) == (4, 5, 6)
-    stops.stop()
+    stops.stop(delete=True)
     another = rayrdma.replicated(pool=pool_name)(Shop).options(name="shop").remote()
     with pytest.raises(ray.exceptions.ActorDiedError, match="was stopped"):
         shop.sell(1)
     assert another.sell(1) == 1
-    another.stop()
+    another.stop(delete=True)
 
 
 def test_what_another_cluster_took_is_found_again_when_that_has_ended(stored_world: Any) -> None:
@@ -399,12 +399,12 @@ def test_what_another_cluster_took_is_found_again_when_that_has_ended(stored_wor
         parts.add()
     parts = rayrdma.Counter("parts")
     assert parts.add() == 2
-    parts.stop()
+    parts.stop(delete=True)
 
 
 def test_that_objects_end_is_said_once(clean_world: Any, caplog: pytest.LogCaptureFixture) -> None:
     for name, storage_path in ("knows it", ""), ("first", None):
-        rayrdma.Counter(name, storage_path=storage_path).stop()
+        rayrdma.Counter(name, storage_path=storage_path).stop(delete=True)
     warn_not_stored("second")
     (said,) = caplog.messages
     assert said.startswith("'first' is not stored, and will be lost when this Ray cluster stops; ")
@@ -426,7 +426,7 @@ def test_the_next_cluster_has_what_a_group_agreed_on(stored_world: Any) -> None:
     with pytest.raises(ValueError, match=r"'trainers' is stored but not running; .* create the group of 1 processes"):
         rayrdma.get_actor("trainers")
     assert (agreed, in_client(stored_world, agree, "second").result(60)[0]) == ("first", "first")
-    trainers().stop()
+    trainers().stop(delete=True)
 
 
 @pytest.fixture
@@ -460,7 +460,7 @@ def test_calls_wait_while_the_disk_is_full(on_ray: str, small_disk: Path) -> Non
     lose("shop", find_running_actor("shop").status().leader.pid)
     shop = rayrdma.replicated(storage_path=small_disk)(Shop).options(name="shop", get_if_exists=True).remote()
     assert shop.sell(1) == sold + 1
-    shop.stop()
+    shop.stop(delete=True)
 
 
 @pytest.mark.slow

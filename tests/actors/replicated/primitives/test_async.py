@@ -501,6 +501,6 @@ def test_the_coroutines_of_a_real_ray_task(on_ray: str) -> None:
     with contextlib.ExitStack() as stack:
         _, lock, entries = primitives = rayrdma.Barrier(3), rayrdma.Lock(), rayrdma.Dict()
         for primitive in primitives:
-            stack.callback(primitive.stop)
+            stack.callback(primitive.stop, delete=True)
         assert ray.get(task.remote(*primitives)) == [0, 1, 2]
         assert (entries["total"], lock.locked()) == (3, False)

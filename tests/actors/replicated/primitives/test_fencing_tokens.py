@@ -125,7 +125,7 @@ def test_tokens_rise_across_a_move_a_stop_and_a_restored_backup(clean_world: Wor
 
     lock = open_lock()
     tokens = [token_of(lock)]
-    lock.stop()
+    lock.stop(delete=True)
     lock = open_lock()
     tokens.append(token_of(lock))
     back_up(str(storage), "fenced", backup)
@@ -133,11 +133,11 @@ def test_tokens_rise_across_a_move_a_stop_and_a_restored_backup(clean_world: Wor
     with lock._actor.join():
         assert not isinstance(lock._actor._info, PooledRef)
     tokens.append(token_of(lock))
-    lock.stop()
+    lock.stop(delete=True)
     restore(str(storage), "fenced", backup)
     lock = open_lock()
     tokens.append(token_of(lock))
-    lock.stop()
+    lock.stop(delete=True)
     assert tokens == sorted(set(tokens))
 
 
@@ -150,9 +150,9 @@ def test_a_token_is_stored_before_it_is_returned_despite_flush_seconds(
     token = lock.acquire()
     back_up(str(tmp_path / "running"), "flushed", tmp_path / "crash.backup")  # It has what a crash would leave.
     lock.release()
-    lock.stop()
+    lock.stop(delete=True)
     restore(str(tmp_path / "restored"), "flushed", tmp_path / "crash.backup")
     lock = rayrdma.Lock("flushed", storage_path=tmp_path / "restored", pool=None, replicas=1)
     lock.take_over(token)
     lock.release()
-    lock.stop()
+    lock.stop(delete=True)

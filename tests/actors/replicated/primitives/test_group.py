@@ -60,7 +60,7 @@ def trainers(request: pytest.FixtureRequest) -> Iterator[list[Any]]:
     group = rayrdma.Group("trainers", regions=[LAMP])
     trainers = [trainer_class.options(name=f"trainer-{rank}").remote(rank) for rank in range(3)]
     yield trainers
-    group.stop()
+    group.stop(delete=True)
     for trainer in trainers:
         ray.kill(trainer)
 

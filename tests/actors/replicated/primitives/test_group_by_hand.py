@@ -41,7 +41,7 @@ MISTAKES = [
 def group(clean_world):
     group = rayrdma.Group("lamps", processes=2, regions=[LAMP])
     yield group
-    group.stop()
+    group.stop(delete=True)
 
 
 def test_the_page_is_right(clean_world):
@@ -65,7 +65,7 @@ def test_a_mistake_is_explained_and_changes_nothing(clean_world, stored):
     if stored:
         with pytest.raises(UsageError, match='create the group with storage_path=""'):
             group.crash_memory(0)
-    group.stop()
+    group.stop(delete=True)
 
 
 def test_an_awaited_call_is_refused_before_it_takes_effect(group):
@@ -129,7 +129,7 @@ def test_calls_fail_if_concurrent_crashes_take_the_majority(group, monkeypatch):
 
 def test_a_stopped_group_says_so(group):
     process = group.join(0).process
-    group.stop()
+    group.stop(delete=True)
     for use in lambda: process.read(0, "lamp", 0), lambda: group.crash_memory(0):
         with pytest.raises(EnvironmentProblem, match="was stopped"):
             use()

@@ -92,7 +92,7 @@ def test_a_route_that_fails_does_not_affect_the_others_of_its_batch(world):
     senders, receivers = peers(24, "senders"), peers(24, "receivers", state_bytes=10_000)
     send_at_once(senders, receivers, "note", "first")
     results(senders)
-    receivers[20].stop()
+    receivers[20].stop(delete=True)
     receivers[21].note(bytes(7_000))
     due = time.time() + SETUP_S
     for index, (sender, receiver) in enumerate(zip(senders, receivers, strict=True)):

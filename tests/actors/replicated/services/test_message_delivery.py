@@ -36,7 +36,7 @@ def relay(request):
     request.getfixturevalue("on_ray" if request.node.get_closest_marker("live") else "clean_world")
     relay = Single.options(name="relay").remote()
     yield relay
-    relay.stop()
+    relay.stop(delete=True)
 
 
 def test_a_name_is_waited_for_and_a_handle_means_one_object(relay, capfd):
@@ -48,11 +48,11 @@ def test_a_name_is_waited_for_and_a_handle_means_one_object(relay, capfd):
     assert (heard(relay, 1), first.heard()) == ([1], ["by name"])
     relay.tell(first, "typo")
     assert heard(relay, 2)[1] == "AttributeError"
-    first.stop()
+    first.stop(delete=True)
     second = Single.options(name="later").remote()
     relay.tell(first, "note", "for the first one")
     assert (heard(relay, 3)[2], second.heard()) == ("ActorStopped", [])
-    second.stop()
+    second.stop(delete=True)
 
 
 def test_a_message_waits_until_its_receiver_has_room(relay):
@@ -64,7 +64,7 @@ def test_a_message_waits_until_its_receiver_has_room(relay):
     relay.tell(full, "lock")
     relay.tell(full, "note", "what is refused for good holds up nothing")
     assert heard(relay, 3) == [1, "UsageError", 2]
-    full.stop()
+    full.stop(delete=True)
 
 
 def test_a_ready_made_object_gets_messages_from_a_process_that_has_joined(relay):
@@ -81,7 +81,7 @@ def test_a_ready_made_object_gets_messages_from_a_process_that_has_joined(relay)
         relay.tell(jobs, "get")
     relay.tell("jobs", "put", "by name")
     assert (heard(relay, 4)[3], jobs.empty()) == ("UsageError", True)
-    jobs.stop()
+    jobs.stop(delete=True)
 
 
 @pytest.mark.live
@@ -180,7 +180,7 @@ def test_a_message_for_a_receiver_that_is_missing_or_down_can_be_cancelled(relay
         world.kernel.resume(leader)
     relay.tell("absent", "note", "last")
     assert (heard(relay, 2), receiver.heard()) == ([1, 2], ["first", "last"])
-    receiver.stop()
+    receiver.stop(delete=True)
 
 
 @pytest.mark.slow
@@ -193,12 +193,12 @@ def test_cancel_says_which_messages_arrive_and_the_receiver_forgets_stopped_send
         late = [word for word in reversed(names) if not sender.cancel(names[word])]
         wait_for(lambda sender=sender, late=late: sender.heard(len(late)) is not None, "the results")
         delivered += sorted(late)
-        sender.stop()
+        sender.stop(delete=True)
     assert relay.heard() == delivered
     relay.clear()
     gateway = next(iter(gateways_of("relay").values()))
     wait_for(lambda: len(ray.get(gateway.snapshot.remote())) < 1_000, "the receiver to forget its senders")
-    kept.stop()
+    kept.stop(delete=True)
 
 
 @pytest.mark.slow
@@ -233,7 +233,7 @@ def test_a_message_brings_its_module_to_a_task_and_waits_while_a_ray_actor_lacks
     heard(relay, 1)
     relay.tell(1, "take", parcel)
     why, notes = trouble(relay), relay.heard()
-    relay.stop()
+    relay.stop(delete=True)
     ray.kill(porter)
     assert ("No module named 'parcels'" in why, notes) == (True, ["Parcel"])
 
@@ -254,7 +254,7 @@ def test_the_next_cluster_has_what_messages_did_and_restores_their_receivers(cle
     assert heard(sender, 3)[2] == 2
     assert rayrdma.get_actor("receiver").heard() == ["before", "after"]
     for name in "sender", "receiver", "absent":
-        rayrdma.get_actor(name).stop()
+        rayrdma.get_actor(name).stop(delete=True)
 
 
 @pytest.mark.live

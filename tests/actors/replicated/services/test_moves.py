@@ -368,7 +368,7 @@ def test_the_caller_learns_why_the_move_fails(world):
     notes = rayrdma.replicated(Notes).options(pool="pool").remote()
     with pytest.raises(MoveFailed, match="free memory"):
         notes.add.options(timeout=5)(HUGE)
-    notes.stop()
+    notes.stop(delete=True)
 
 
 @pytest.mark.slow
@@ -405,7 +405,7 @@ def test_a_backlog_of_remote_calls_does_not_cost_their_process_its_lease(world):
 def test_a_stopped_actor_does_not_return_from_a_pool_that_missed_the_end_of_its_move(world):
     Move(world, "finish").restored()
     get = partial(rayrdma.get_actor, storage_path=world.disk.path)
-    get("notes").stop()
+    get("notes").stop(delete=True)
     assert get("neighbour").get() == []
     with pytest.raises(ValueError, match="there is no replicated actor"):
         get("notes")

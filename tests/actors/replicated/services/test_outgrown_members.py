@@ -107,7 +107,7 @@ def test_the_name_is_free_after_a_stop_during_the_start(world, create, fails_ove
     wait_for(lambda: "hoard" in actor_names())
     if fails_over:
         os.kill(leader, 9)
-    hoard.stop()
+    hoard.stop(delete=True)
     assert create(0).status().pool
 
 
@@ -117,7 +117,7 @@ def test_a_stop_does_not_wait_for_the_backoff_of_earlier_attempts(world, create)
     hoard = create()
     time.sleep(70)
     started = time.monotonic()
-    hoard.stop()
+    hoard.stop(delete=True)
     assert time.monotonic() < started + 3
 
 

@@ -65,7 +65,7 @@ def test_calls_follow_an_object_that_never_ends_once_and_in_their_order(on_ray, 
     assert main(["status"]) == 0
     assert "moved 'slow': wait_for did not return within 0.4 s" in " ".join(capfd.readouterr().out.split())
     for each in slow, neighbour:
-        each.stop()
+        each.stop(delete=True)
 
 
 @pytest.mark.slow
@@ -88,7 +88,7 @@ def test_an_object_that_kills_whoever_holds_it_keeps_its_state_and_kills_its_own
     again = [rayrdma.get_actor(name, storage_path=tmp_path) for name in ("neighbour", "killer")]
     assert [each.get() for each in again] == [money, 7]
     for each in again:
-        each.stop()
+        each.stop(delete=True)
 
 
 @pytest.mark.slow
@@ -109,7 +109,7 @@ def test_a_queue_that_grows_takes_who_waits_along_and_outlives_who_has_moved_it(
     wait_for(lambda: jobs._actor.status().replicas.get("jobs"), "its manager to be back")
     assert jobs._actor.status().moved == "it has grown to more than 4 MB"
     for each in jobs, neighbour:
-        each.stop()
+        each.stop(delete=True)
 
 
 def die_in(folder, method, arguments):

@@ -30,7 +30,7 @@ pytestmark = [pytest.mark.live, pytest.mark.slow]
 def actor(on_ray, tmp_path):
     actor = create(Async, [], name="stepping", storage_path=str(tmp_path / "storage"))
     yield actor
-    actor.stop()
+    actor.stop(delete=True)
 
 
 @pytest.fixture
@@ -117,7 +117,7 @@ def test_stop_ends_the_subprocesses_of_hanging_steps(actor, tmp_path):
         actor.wait.remote(lambda self, start: start(command), start)
         wait_for(lambda count=count: len(pids.read_text().split()) == count, "the subprocess")
     began = time.monotonic()
-    actor.stop()
+    actor.stop(delete=True)
     wait_for(lambda: not any(is_running(int(pid)) for pid in pids.read_text().split()), "the subprocesses' end", 20)
     assert time.monotonic() - began < 60
 
@@ -173,7 +173,7 @@ table = Table.remote()
 table.open()
 results = {table.quadruple(value) for value in range(1, 300)}
 print("results", *results, table.quadruple(0), table.status().nondeterministic)
-table.stop()
+table.stop(delete=True)
 """
 
 

@@ -41,7 +41,7 @@ def test_a_copy_never_reaches_a_later_actor_of_the_same_name(create):
     ledger = create()
     ledger.append(1)
     pickled = pickle.dumps(ledger)
-    ledger.stop()
+    ledger.stop(delete=True)
     assert create().append(2)[0] == 1
     with pytest.raises(ray.exceptions.ActorDiedError, match="stopped"):
         pickle.loads(pickled).append.options(timeout=10)(3)

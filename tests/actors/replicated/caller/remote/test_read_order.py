@@ -43,7 +43,7 @@ def tally(request, world):
         rayrdma.init(world.disk.path)
     handle = rayrdma.replicated(Tally).options(name="tally", pool="p" if request.param == "pooled" else None).remote()
     yield handle
-    handle.stop()
+    handle.stop(delete=True)
 
 
 WRITES = {

@@ -61,7 +61,7 @@ def store_class():
 def shared_store(shared_ray):
     store = rayrdma.replicated(store_class()).remote()
     yield store
-    store.stop()
+    store.stop(delete=True)
     forwarder.relay = None
 
 
@@ -166,7 +166,7 @@ def test_a_forwarded_result_survives_its_actor(run):
     taken, waiting = (run(lambda value: value, ref) for ref in refs)
     store.put("item")
     get(refs[0])
-    store.stop()
+    store.stop(delete=True)
     assert get(taken) == "item"
     with pytest.raises(ActorDiedError, match="stopped"):
         get(waiting)
@@ -281,7 +281,7 @@ def test_calls_survive_the_leader_and_fail_after_a_stop(shared_ray):
     refs += [store.add.remote() for _ in range(1000)]
     os.kill(leader, signal.SIGKILL)
     assert get(refs) == [*range(1, 5001)]
-    store.stop()
+    store.stop(delete=True)
     with pytest.raises(ActorDiedError):
         get(store.add.remote())
 
@@ -307,8 +307,8 @@ def test_calls_keep_their_order_while_their_actor_leaves_its_pool(shared_ray):
         refs += [sequence.next.remote() for _ in range(500)]
         assert get(refs) == [*range(1, len(refs) + 1)]
     assert not sequence._info.method_suffix
-    sequence.stop()
-    rayrdma.get_actor(pool).stop()
+    sequence.stop(delete=True)
+    rayrdma.get_actor(pool).stop(delete=True)
 
 
 def test_a_caller_that_stops_within_its_request_blocks_nobody(store):
