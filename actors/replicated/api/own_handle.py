@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from inspect import unwrap
 from types import CodeType, FunctionType
 from typing import Any
@@ -20,6 +21,13 @@ from rayrdma.model.errors import UsageError
 from rayrdma.replication.state_machine.context import current_context, forbid_call_in_method, in_replicated_method
 from rayrdma.replication.state_machine.identity import identity_of
 from rayrdma.replication.state_machine.outbox_records import Receiver
+
+_PARENT_STORAGE_PATH: ContextVar[str] = ContextVar("the storage path of the actor being constructed", default="")
+
+
+def parent_storage_path() -> str:
+    """Return the storage path of the actor whose constructor is running; empty if it has none, or none is running."""
+    return _PARENT_STORAGE_PATH.get()
 
 
 class OwnHandle(Handle):
@@ -81,7 +89,8 @@ class NewActor:
     @contextmanager
     def constructing(self, namespace: str | None) -> Iterator[None]:
         """Give the constructor in the ``with`` block this actor as its ``current_actor``."""
-        name, actor_id, _ = self._address
+        name, actor_id, storage_path = self._address
+        path_token = _PARENT_STORAGE_PATH.set(storage_path)
         token = NEW_ACTOR.set(self._own_handle)
         identity_token = NEW_IDENTITY.set(identity_of(actor_id, name, namespace))
         try:
@@ -89,6 +98,7 @@ class NewActor:
         finally:
             NEW_IDENTITY.reset(identity_token)
             NEW_ACTOR.reset(token)
+            _PARENT_STORAGE_PATH.reset(path_token)
 
     def give_handle_to(self, value: Any) -> None:
         """Store the handle in a new instance, if its constructor has used it or its methods may."""

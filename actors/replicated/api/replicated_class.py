@@ -30,7 +30,7 @@ from rayrdma.actors.replicated.api.options import (
     validated_ttl,
     validated_verify,
 )
-from rayrdma.actors.replicated.api.own_handle import NewActor
+from rayrdma.actors.replicated.api.own_handle import NewActor, parent_storage_path
 from rayrdma.actors.replicated.api.stand_in import ClassStandIn, ray_remote_error
 from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef, find_running_actor
 from rayrdma.actors.replicated.caller.refs.left_running import warn_at_exit
@@ -92,6 +92,8 @@ logger = logging.getLogger(__name__)
 
 SMALL_STATE_BYTES = 1 << 16
 """An initial state below this size is accepted without checking how much memory the node has free."""
+CHILD_NAME_BYTES = 8
+"""The random bytes in the name of a stored actor's unnamed child. It must differ from all names in the storage."""
 _warned_classes: set[type] = per_process(set)
 """The classes for which this process has already warned that an actor runs a different version."""
 
@@ -169,7 +171,8 @@ class ReplicatedClass(ClassStandIn[T_co]):
 
         Args:
             name: the name under which any job in the namespace can find the actor. None keeps a name from an earlier
-                ``options`` call. An actor without a name gets a generated one and is not stored.
+                ``options`` call. An actor without a name gets a generated one, and is stored only if the
+                constructor of a stored actor creates it.
             get_if_exists: if True and the name is taken, `remote` returns the existing actor instead of raising
                 ValueError.
             namespace: the namespace of ``name``. None means the one given to `replicated`, or this job's Ray namespace.
@@ -268,7 +271,20 @@ class ReplicatedClass(ClassStandIn[T_co]):
             )
         if self._name:
             record_present(self._name, self._namespace)
-        return self._get_or_create(args, kwargs)
+        return self._as_child()._get_or_create(args, kwargs)
+
+    def _as_child(self) -> ReplicatedClass[T_co]:
+        """Return this class with a name and a storage path, if the caller is the constructor of a stored actor.
+
+        The parent's state may hold the new actor's handle, so a restore would otherwise lose a part of that state.
+        """
+        if not (path := parent_storage_path()) or self._storage_path == "":
+            return self
+        if not self._name:
+            name = f"{self._kind.__name__}-{secrets.token_hex(CHILD_NAME_BYTES)}"
+            return self.options(name=name, storage_path=self._storage_path or path)
+        # Other programs look for a named actor in its own or the job's storage path, if there is one.
+        return self if resolve_storage(self._name, self._storage_path) else self.options(storage_path=path)
 
     def _get_or_create(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Handle:
         """Do the work of `remote`."""
