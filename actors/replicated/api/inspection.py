@@ -15,12 +15,13 @@ from rayrdma.actors.replicated.api.handle import Handle
 from rayrdma.actors.replicated.api.unblocking import end_blocking_call, was_ended
 from rayrdma.actors.replicated.caller.call_router import CallRouter
 from rayrdma.actors.replicated.caller.sessions.abandoned_calls import seconds_until
-from rayrdma.actors.replicated.directory.lookup import find_running, find_unstored
+from rayrdma.actors.replicated.directory.lookup import find_lost, find_running, find_unstored
 from rayrdma.actors.replicated.directory.namespaces import resolve_namespace
 from rayrdma.actors.replicated.directory.pool_registry import describe_running_actors
 from rayrdma.actors.replicated.hosting.status_collection import collect_blocked_calls
 from rayrdma.actors.replicated.outside.step_context import forbid_own_actor
 from rayrdma.actors.replicated.replica.blocked_leader import RunningCall
+from rayrdma.actors.replicated.spec.lost_names import forget_name
 from rayrdma.actors.replicated.spec.names import full_name
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import SHOW_CALLS, SHOW_STATE, TICK
@@ -282,11 +283,13 @@ def stop_actor(actor: Handle | str, *, delete: bool = False) -> str:
     """Stop an actor or a pool. A stored one keeps its data, from which its next use restores it.
 
     Args:
-        actor: the actor's handle, or the name of a running actor. `Status.name` has that of an unnamed one.
+        actor: the actor's handle, or the name of a running or lost actor. `Status.name` has that of an unnamed one.
         delete: whether to delete the stored data too, as `Handle.stop` does.
     Returns:
         The place in which the actor's data remain; empty if there is none.
     """
+    if isinstance(actor, str) and _free_lost_name(actor):
+        return ""
     handle = _handle_of(actor)
     if isinstance(actor, str) and handle._spec.storage is not None and handle._info.method_suffix:
         # A job without the storage path may have taken the name while the pool was not running. Stop that actor.
@@ -294,6 +297,17 @@ def stop_actor(actor: Handle | str, *, delete: bool = False) -> str:
     storage = handle._spec.storage
     Handle.stop(handle, delete=bool(delete))
     return "" if delete or storage is None else storage.display_path
+
+
+def _free_lost_name(actor: str) -> bool:
+    """Let a name be taken again if its actor was lost by accident, and return whether it was."""
+    forbid_in_method("inspect or stop an actor")
+    namespace, name = resolve_namespace(actor)
+    qualified = full_name(namespace, name)
+    if (lost := find_lost(qualified)) is None or find_running(qualified, name) is not None:
+        return False
+    forget_name(qualified, lost.actor_id)
+    return True
 
 
 def _handle_of(actor: object) -> Handle:

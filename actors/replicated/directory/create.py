@@ -20,7 +20,7 @@ from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef, find_runni
 from rayrdma.actors.replicated.caller.refs.exit_snapshots import snapshot_at_exit
 from rayrdma.actors.replicated.caller.refs.pooled_ref import PooledRef, PoolRef, pool_of
 from rayrdma.actors.replicated.directory.durability import require_options, require_storage
-from rayrdma.actors.replicated.directory.lookup import DIRECTORY, find_pooled, open_pool
+from rayrdma.actors.replicated.directory.lookup import DIRECTORY, check_not_lost, find_pooled, open_pool
 from rayrdma.actors.replicated.directory.name_lock import ConstructionLock, MoveLock, NameLock, NameLockLost
 from rayrdma.actors.replicated.directory.pool_registry import (
     LOOKUP_RETRY_TIMEOUT_S,
@@ -37,6 +37,7 @@ from rayrdma.actors.replicated.persistence.storage_config import warn_not_stored
 from rayrdma.actors.replicated.services.member_move import convert_to_stand_alone, move_out
 from rayrdma.actors.replicated.services.pool_controller import MISSING_MODULE_REASON
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, NotRestored, Storage
+from rayrdma.actors.replicated.spec.lost_names import NameRecord, record_name
 from rayrdma.actors.replicated.spec.names import full_name
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
@@ -133,6 +134,8 @@ def create_pooled(
                 found, is_stand_alone = find_pooled(record.name, name, request.storage, request.pool)
             if is_stand_alone:
                 return None
+            if is_named and found is None:
+                check_not_lost(record.name)
             ref = None
             try:
                 ref = (
@@ -174,11 +177,15 @@ def _create_in_pool(pool: PoolRef, request: NewMember, lock: NameLock | None) ->
         return pool.call(CREATE_MEMBER, ENCODE(request.record), pooled_class)  # type: ignore[no-any-return]
 
     try:
-        return pool.member(create(b"") or create(request.pooled))  # send the class only if the pool lacks it
+        member = pool.member(create(b"") or create(request.pooled))  # send the class only if the pool lacks it
     except MajorityLost:
         if pool.ref.spec.storage is None:  # a stored pool releases its name by itself
-            pool.ref.stop()
+            pool.ref.stop(keeps_storage=True)
         raise
+    # A pool expires an actor without any request to Ray, so its record would outlast it.
+    if request.storage is None and request.record.namespace is not None and not request.record.ttl:
+        record_name(member.name, NameRecord(member.facts.origin, pool.ref.name, pool.ref.spec.birth))
+    return member
 
 
 def accept_existing(ref: ActorRef, kind: str, storage: Storage | None, get_if_exists: bool) -> ActorRef:
@@ -228,6 +235,8 @@ def create_stand_alone(
         with contextlib.suppress(NameLockLost), _lock_unless_held(qualified_name, held) as lock:
             if (found := touch_member(find_pooled(qualified_name, name, spec.storage)[0])) is not None:
                 return accept_existing(found, spec.kind, spec.storage, get_if_exists)
+            if qualified_name not in actor_names():
+                check_not_lost(qualified_name)
             lock.check()
             ref = create_actor(name, spec, DIRECTORY, get_if_exists, meant_to_end)
             require_storage(ref, spec.storage)  # a restore takes no lock, so it may have started the actor first

@@ -69,6 +69,7 @@ from rayrdma.actors.replicated.services.outbox_dispatcher import OutboxDispatche
 from rayrdma.actors.replicated.services.pool_controller import PoolController
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, OwnedElsewhere, Storage
 from rayrdma.actors.replicated.spec.limits import POOL_SHAPE, shape_for
+from rayrdma.actors.replicated.spec.lost_names import NameRecord, unended_actor
 from rayrdma.actors.replicated.spec.names import NAMESPACE_SEPARATOR, full_name
 from rayrdma.actors.replicated.spec.settings import POOL_KIND, Settings
 from rayrdma.clusters.needs import NODE_ID_LABEL, Needs
@@ -124,6 +125,28 @@ def find_or_restore(
     )
     stored = f"; similar stored names: {', '.join(similar)}" if similar else ""
     raise ValueError(f"there is no replicated actor {name!r}; there are {describe_running_actors()}{stored}")
+
+
+def find_lost(name: str) -> NameRecord | None:
+    """Return the actor without storage that had a full name and was lost by accident. No lookup must have found it."""
+    if (record := unended_actor(name)) is None:
+        return None
+    with contextlib.suppress(ValueError, *POOL_GONE_ERRORS):
+        log = find_running_actor(record.log_name)
+        if log.spec.birth == record.instance_id:
+            if log.spec.is_pool:  # if it still responds, a process without Ray has stopped the actor
+                find_in_pool(pool_of(log), name, name)
+            return None
+    return unended_actor(name)  # read again, because the log may have been ended on purpose meanwhile
+
+
+def check_not_lost(name: str) -> None:
+    """Raise EnvironmentProblem if a new actor of this full name would replace one that `find_lost` returns."""
+    if find_lost(name) is not None:
+        raise EnvironmentProblem(
+            f"{name!r} was lost with its node or its shared memory, and had no storage; "
+            f"to start it again empty, first run `rayrdma stop {name}` or rayrdma.stop_actor({name!r})"
+        )
 
 
 def find_unstored(name: str) -> ActorRef | None:

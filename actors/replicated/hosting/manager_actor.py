@@ -80,6 +80,7 @@ from rayrdma.actors.replicated.spec.actor_spec import (
     OwnedElsewhere,
     VerbsUnavailable,
 )
+from rayrdma.actors.replicated.spec.lost_names import forget_log, record_log
 from rayrdma.actors.replicated.spec.spec_store import SpecKey, delete_spec, load_spec
 from rayrdma.actors.replicated.spec.status import Status
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
@@ -159,6 +160,7 @@ class ActorManager(Gateway):
             )
             self._log_directory.remove()
             return
+        record_log(self._name, self._spec)
         self._start_background_jobs()
 
     def _try_restart(self, is_repeated: bool = False) -> float:
@@ -174,6 +176,7 @@ class ActorManager(Gateway):
             with explain_full_shared_memory():
                 self._open_storage()
                 self._create_memories()
+            record_log(self._name, self._spec)  # the first process may have died before it did that
             self._start_replica_actors()
             if self._spec.may_spread and self._spec.has_memory_actors:
                 for gateway in actors_of(self._name, r"/replica-\d+").values():
@@ -435,6 +438,7 @@ class ActorManager(Gateway):
             return
         if self._spec.storage is not None and self._spec.storage.flush_seconds:  # acknowledged calls may be unstored
             store_snapshot(self._name, self._spec.storage.flush_seconds, self.status)
+        forget_log(self._name, self._spec)
         self._lookup_error = ActorStopped()
         self._clean_up_and_exit(self._release_resources)
 
@@ -472,6 +476,7 @@ class ActorManager(Gateway):
         ray.kill(ray.get_runtime_context().current_actor, no_restart=not restart)
 
     def _delete(self) -> None:
+        forget_log(self._name, self._spec)
         self._release_resources()
         if self._spec.storage is not None:
             end_epoch(self._spec.storage, self._spec.origin)

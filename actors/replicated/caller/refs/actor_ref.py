@@ -49,6 +49,7 @@ from rayrdma.actors.replicated.node.errors import ActorStopped, DirectoryGone
 from rayrdma.actors.replicated.node.log_directory import LogDirectory
 from rayrdma.actors.replicated.persistence.ownership import end_epoch
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, spec_from_response
+from rayrdma.actors.replicated.spec.lost_names import forget_log
 from rayrdma.actors.replicated.spec.spec_store import delete_spec
 from rayrdma.actors.replicated.spec.status import Status
 from rayrdma.model.cached import cached_property
@@ -249,9 +250,13 @@ class ActorRef:
 
         Args:
             keeps_storage: whether a stored actor can be restored afterwards. Otherwise it is stopped permanently.
+                If True, an actor without storage counts as lost.
             is_graceful: whether its finalizers run first.
         """
         on_stopped(self.name)
+        if not keeps_storage and forks.has_ray():  # the manager does this too, but may have been lost
+            head().wait_until_reachable()
+            forget_log(self.name, self.spec)
         try:
             manager = self.gateways.manager
             head().wait_until_reachable()

@@ -18,13 +18,16 @@ import cloudpickle
 import msgspec
 from ray.exceptions import GetTimeoutError
 
+from rayrdma.actors.ray_support.head import head
 from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
 from rayrdma.actors.replicated.caller.refs.gateway_selector import GatewaySelector
 from rayrdma.actors.replicated.caller.sessions.blocking import result
 from rayrdma.actors.replicated.caller.sessions.session_pool import SessionPool
+from rayrdma.actors.replicated.common.fork_hooks import forks
 from rayrdma.actors.replicated.node.errors import ActorStopped
 from rayrdma.actors.replicated.persistence.pool_replay import is_stored
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
+from rayrdma.actors.replicated.spec.lost_names import forget_name
 from rayrdma.actors.replicated.spec.status import Status
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
@@ -178,6 +181,9 @@ class PooledRef(ActorRef):
     def stop(self, keeps_storage: bool = False, is_graceful: bool = False) -> None:
         """Stop the actor permanently, for all of its callers, whether it is in its pool or has moved out."""
         assert not keeps_storage
+        is_recorded = self.spec.storage is None and self.spec.namespace is not None
+        if is_recorded and forks.has_ray() and head().is_reachable():  # the stop itself needs neither
+            forget_name(self.name, self.facts.origin)
         with contextlib.suppress(ActorStopped):
             try:
                 self.pool.call(STOP_MEMBER, self.facts.origin, is_graceful)

@@ -214,6 +214,8 @@ def test_a_new_actor_does_not_adopt_the_ray_actors_of_its_predecessor(world, sto
     before = set(world.ray.actor_processes().values())
     ray.kill(ray.get_actor("tally", namespace=NAMESPACE))
     time.sleep(1)
+    if not stored:
+        rayrdma.stop_actor("tally")
     tally = named.remote()
     assert tally.add() == 1 + stored
     assert becomes_healthy(tally)

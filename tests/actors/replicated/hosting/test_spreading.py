@@ -84,6 +84,7 @@ def test_an_actor_that_has_not_spread_is_lost_with_its_node(world):
     with pytest.raises(rayrdma.EnvironmentProblem):
         tally.add.options(timeout=100)()
     time.sleep(30)
+    tally.stop()
     assert create().add() == 2
 
 

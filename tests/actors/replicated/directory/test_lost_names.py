@@ -1,0 +1,66 @@
+"""The name of an actor without storage that was lost by accident is refused until somebody stops it."""
+
+import time
+
+import pytest
+
+import rayrdma
+from rayrdma.actors.replicated.directory.killing import end_actor
+from tests.simulated import in_client, restart_cluster
+from tests.tally import Tally
+
+pytestmark = pytest.mark.world(nodes=2)
+LOST = r"^'hits' was lost with its node [^\n]* `rayrdma stop hits` or rayrdma.stop_actor\('hits'\)$"
+KINDS = {
+    "stand-alone": lambda: Tally.options(name="hits", get_if_exists=True).remote(),
+    "primitive": lambda: rayrdma.Counter("hits"),
+    "group": lambda: rayrdma.Group("hits"),
+}
+
+
+def create(kind):
+    return KINDS[kind]()
+
+
+def lose(world, kind):
+    node = world.kernel.nodes[1]
+    actor = in_client(world, create, kind, node=node).result()
+    world.lose_node(node)
+    time.sleep(60)
+    return actor
+
+
+@pytest.mark.parametrize("by_name", [False, True])
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_lost_actor_is_not_replaced_until_it_is_stopped(world, kind, by_name):
+    actor = lose(world, kind)
+    assert rayrdma.Counter("other").add() == 1  # another pool now has the name of the lost one
+    for each in KINDS:
+        with pytest.raises(rayrdma.EnvironmentProblem, match=LOST):
+            create(each)
+    if by_name:
+        rayrdma.stop_actor("hits")
+    else:
+        actor.stop()
+    create(kind)
+
+
+def test_the_next_cluster_accepts_the_name(world):
+    lose(world, "primitive")
+    restart_cluster(world)
+    assert create("primitive").add() == 1
+
+
+@pytest.mark.parametrize("pool", [None, "pool"])
+@pytest.mark.parametrize("end", ["stop", "kill", "ttl", "pool"])
+def test_a_deliberate_end_frees_the_name(world, pool, end):
+    named = Tally.options(name="hits", pool=pool, ttl=5 if end == "ttl" else None)
+    tally = named.remote()
+    if end == "pool":
+        rayrdma.stop_actor(tally.status().pool or "hits")
+    elif end == "kill":
+        end_actor(tally._info)
+    elif end == "stop":
+        tally.stop()
+    time.sleep(60)
+    assert named.remote().add() == 1
