@@ -50,6 +50,7 @@ from rayrdma.storage.files import StorageProblem, open_storage_files, run_storag
 from rayrdma.storage.journal import Claim, JournalIncomplete, StoredState
 from rayrdma.storage.journal_reader import read_first_snapshot
 from rayrdma.storage.journal_writer import JournalWriter, write_snapshot
+from rayrdma.storage.mounts import check_mount
 from rayrdma.storage.operations import Epochs, List
 
 RETAINED_EPOCHS = 1
@@ -71,13 +72,15 @@ def begin_epoch(spec: ActorSpec, storage: Storage, again: bool = False) -> Actor
     Args:
         again: whether the manager has been restarted, possibly on another node. If so, the actor's files must exist.
     Raises:
-        EnvironmentProblem: another running cluster owns the actor, or the stored state cannot be read.
+        EnvironmentProblem: another running cluster owns the actor, the stored state cannot be read, or its mount is
+            unsafe.
         UsageError: an actor of another class is stored under that name.
     """
     storage, files = _with_stored_retention(storage), open_storage_files(storage.place)
     # A variable may also come from the node, as in a pod with a secret.
     spec = replace(spec, missing=spec.missing.without(JobEnvironment(tuple(os.environ))))
     epochs = sorted(files.execute(Epochs()), reverse=True)
+    check_mount(storage.place)  # only now, because the listing may have triggered an automount
     if again and not epochs:
         raise EnvironmentProblem(_not_shared_message(storage))
     for epoch in epochs:
@@ -178,13 +181,18 @@ def check_storage_is_shared(storage: Storage) -> None:
     """Check that this node sees the epoch that the manager claimed, which shows that the storage path is shared.
 
     Raises:
-        CodeUnavailable: the epoch's files are not visible on this node, so this process cannot run a replica.
+        CodeUnavailable: the epoch's files are not visible on this node, or its mount is unsafe, so this process cannot
+            run a replica.
     """
     is_visible = True
     with suppress(EnvironmentProblem):  # the error may be transient, so let the replica start
         is_visible = is_storage_visible(storage)
     if not is_visible:
         raise CodeUnavailable(f"process {os.getpid()} cannot run a replica: {_not_shared_message(storage)}")
+    try:
+        check_mount(storage.place)
+    except EnvironmentProblem as error:
+        raise CodeUnavailable(f"process {os.getpid()} cannot run a replica: {error}") from None
 
 
 def _not_shared_message(storage: Storage) -> str:

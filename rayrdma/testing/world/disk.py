@@ -13,6 +13,7 @@ from typing import Any, NoReturn
 from rayrdma.model.errors import UsageError
 from rayrdma.storage import folder
 from rayrdma.storage.bucket import Bucket
+from rayrdma.storage.mounts import check_mount
 from rayrdma.storage.paths import is_bucket, normalize_storage_path
 from rayrdma.testing.world.clock import START_OF_TIME_NS
 from rayrdma.testing.world.kernel import Kernel
@@ -57,6 +58,7 @@ class Disk:
         linker.patch(folder, "os", SimpleNamespace(**calls, getpid=lambda: self._kernel.process.pid))
         linker.substitute(normalize_storage_path, _normalize_local_path)
         linker.substitute(Bucket, _refuse_bucket)
+        linker.substitute(check_mount, lambda actor_path: None)  # the host's mounts do not apply
         folders, initialize = weakref.WeakSet[folder.Folder](), folder.Folder.__init__
 
         def record(new: folder.Folder, path: Path) -> None:
