@@ -104,7 +104,7 @@ def _actors() -> Finding:
     from rayrdma.transports.verbs.here import check_usable_for_actors
 
     try:
-        why = f"verbs on {check_usable_for_actors()} if all of an actor's nodes pass a connection test, or else tcp"
+        why = f'tcp, or verbs on {check_usable_for_actors()} for an actor with transport="verbs"'
     except EnvironmentProblem as error:
         why = f"tcp, because this node cannot use RDMA: {error}"
     return Finding("actors between nodes", True, why)

@@ -1,4 +1,4 @@
-# A three-node Ray cluster whose replicated actors use RDMA, for KubeRay 1.5.1 or later:
+# A three-node Ray cluster whose replicated actors can use transport="verbs", for KubeRay 1.5.1 or later:
 #   kubectl apply -f clusters/manifests/raycluster-rdma.yaml
 # It shows only what RDMA needs. For production, add the Redis, the storage and the disruption budget of raycluster.yaml.
 apiVersion: ray.io/v1

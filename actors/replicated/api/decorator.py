@@ -135,9 +135,9 @@ def replicated(
         call_deadline: the seconds for which a call may run in a pool, where it delays the pool's other actors. An actor
             that exceeds it is moved out of the pool. If the actor has taken part in a transaction, it stays, and the
             call fails. None means 2 seconds. Requires ``pool``, here or in ``options``.
-        transport: how the replicas reach the copies of the log. "auto" uses RDMA if the actor spans nodes that all have
-            a working device, and otherwise shared memory and TCP. "verbs" requires RDMA, even on one node, and "tcp"
-            never uses it. In a pool, the option applies to the whole pool.
+        transport: how the replicas reach the copies of the log. "auto" and "tcp" use shared memory within a node and
+            TCP between nodes, but only "auto" accepts an existing actor that uses RDMA. "verbs" requires RDMA, even on
+            one node. In a pool, the option applies to the whole pool.
         ends_with_job: if True, the actor ends with the job that has created or restored it, as if by ``ray.kill``.
             What it has stored remains. Calls in flight at that time can be lost, and with ``flush_seconds`` also the
             last acknowledged ones. If False, the actor outlives that job.

@@ -227,18 +227,14 @@ class LogMemoryHost:
             raise self._start_error
         return this_node_id(), self._address
 
-    def start_verbs(self, allow_limit: bool = True) -> tuple[str, str]:
+    def start_verbs(self) -> tuple[str, str]:
         """Return the result of `VerbsHost.start`."""
         with explain_full_shared_memory():
-            return self._verbs.start(allow_limit)
+            return self._verbs.start()
 
     def test_verbs(self, process: int, servers: Sequence[str]) -> tuple[int, str] | None:
         """Return the result of `VerbsHost.test`."""
         return self._verbs.test(process, servers)
-
-    def device_problem(self) -> str:
-        """Return why this node's RDMA device has stopped working; empty if it has not."""
-        return "" if self._start_error is not None else self._verbs.device_problem
 
     def pid(self) -> int:
         """Return the operating-system pid of this Ray actor."""

@@ -39,7 +39,6 @@ from rayrdma.actors.replicated.node.errors import DirectoryGone, MajorityLost, S
 from rayrdma.actors.replicated.node.log_directory import LogDirectory
 from rayrdma.actors.replicated.node.port_check import check_ports_reachable
 from rayrdma.actors.replicated.node.segments import MachineShare, MachineShares
-from rayrdma.actors.replicated.node.transport import AUTO, VERBS
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, VerbsUnavailable
 from rayrdma.clusters.needs import ANY, Needs
 from rayrdma.model.errors import EnvironmentProblem, UsageError
@@ -126,7 +125,6 @@ class MemoryPlacement:
         self._creating = creating
         # Whether a move may be unfinished, or may have left old memories or Ray actors behind.
         self._needs_cleanup = True
-        self._has_device_problem = False
         # By node id: the monotonic time at which the node was found to have no capacity.
         self._full_since: dict[str, float] = {}
         self._emptied: set[str] = set()  # the ids of current nodes whose /dev/shm was emptied
@@ -220,21 +218,10 @@ class MemoryPlacement:
             servers, reason, unfit = choose_transport(self._spec.transport, actors, self._spec.memories)
         except RayTaskError as error:
             raise error.cause from None
-        if unfit and self._spec.transport == VERBS:
+        if unfit:
             self._full_since[unfit] = monotonic()
             raise VerbsUnavailable(f'{self._name!r} has transport="verbs", but {reason}; or use transport="auto"')
         return servers, reason
-
-    def _must_leave_verbs(self, shares: Sequence[MachineShare]) -> bool:
-        """Return whether the log should fall back to TCP, because a device was down in this round and the last."""
-        had_problem = self._has_device_problem
-        self._has_device_problem = False
-        if self._spec.transport == AUTO and shares[0].verbs_server:
-            calls = [self._memory_actor(share.host, share.machine).device_problem.remote() for share in shares]
-            with contextlib.suppress(RayActorError, ActorUnschedulableError):
-                ready, _ = ray.wait(calls, num_returns=len(calls), timeout=MEMORY_CHECK_TIMEOUT_S)
-                self._has_device_problem = any(ray.get(ready))
-        return had_problem and self._has_device_problem
 
     def _await_endpoint(self, node: str, call: ray.ObjectRef) -> tuple[str, str]:
         """Return the result of a memory actor's ``where``. If its node is full, skip that node as a replacement."""
@@ -336,7 +323,7 @@ class MemoryPlacement:
         unfinished = (
             next(filter(None, self._call_memory_actors(alive, "shares", first)), None) if self._needs_cleanup else None
         )
-        if len(kept) == len(self.shares) and not new_nodes and unfinished is None and not self._must_leave_verbs(kept):
+        if len(kept) == len(self.shares) and not new_nodes and unfinished is None:
             if len(kept) == len(spec.machines) and not draining():
                 background_failures.resolve(spec.origin, MOVE_JOB)
             # One repair round has passed since the move, so every process has seen it and the old memories can go.

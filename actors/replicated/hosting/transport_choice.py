@@ -1,4 +1,7 @@
-"""Chooses between verbs and TCP for a new set of memories. All memories of a set use the same transport."""
+"""Prepares the transport of a new set of memories. All memories of a set use the same one.
+
+Verbs is used only on request, because its traffic is not encrypted, and it has never run on hardware.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,7 @@ from typing import Any, NamedTuple
 import ray
 
 from rayrdma.actors.ray_support.nodes import addresses
-from rayrdma.actors.replicated.node.transport import TCP, VERBS
+from rayrdma.actors.replicated.node.transport import VERBS
 
 
 class Choice(NamedTuple):
@@ -26,17 +29,17 @@ class Choice(NamedTuple):
 
 
 def choose_transport(wanted: str, memory_actors: Mapping[str, Any], memories: int) -> Choice:
-    """Choose verbs if it is not ruled out, and every node's device reaches every node with a memory.
+    """Choose verbs if the actor asks for it, and every node's device reaches every node with a memory.
 
     Args:
         wanted: the actor's ``transport`` option.
         memory_actors: the memory actor of each node, by node id. The first ``memories`` of them get memories.
     """
-    if wanted == TCP:
-        return Choice({}, 'the actor has transport="tcp"')
+    if wanted != VERBS:
+        return Choice({}, 'the actor does not have transport="verbs"')
     nodes = list(memory_actors)
     actors = list(memory_actors.values())
-    started = ray.get([actor.start_verbs.remote(wanted == VERBS) for actor in actors])
+    started = ray.get([actor.start_verbs.remote() for actor in actors])
     for node, (_, problem) in zip(nodes, started, strict=True):
         if problem:
             return Choice({}, f"node {addresses().get(node)} cannot use RDMA: {problem}", node)
@@ -47,5 +50,4 @@ def choose_transport(wanted: str, memory_actors: Mapping[str, Any], memories: in
             source, target = (addresses().get(nodes[each]) for each in (position, failure[0]))
             reason = f"the RDMA connection test from {source} to {target} failed: {failure[1]}"
             return Choice({}, reason, nodes[max(position, failure[0])])  # new nodes come last
-    reason = 'the actor has transport="verbs"' if wanted == VERBS else "all its nodes passed the RDMA connection test"
-    return Choice(dict(zip(nodes, servers, strict=True)), reason)
+    return Choice(dict(zip(nodes, servers, strict=True)), 'the actor has transport="verbs"')

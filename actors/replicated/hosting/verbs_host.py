@@ -59,10 +59,10 @@ class VerbsHost:
         regions = [heartbeat_region(self._n)] if name.startswith(VERBS_HEARTBEATS) else self._regions
         return self._directory.segments.verbs_prefix(name), regions
 
-    def start(self, allow_limit: bool) -> tuple[str, str]:
+    def start(self) -> tuple[str, str]:
         """Start the server unless it runs. Return its address, or else an empty one and why verbs is unusable here."""
         try:
-            check_usable_for_actors(allow_limit)
+            check_usable_for_actors()
         except EnvironmentProblem as problem:
             return "", str(problem)
         if reason := why_unsupported(self._regions, self._n):
@@ -92,8 +92,3 @@ class VerbsHost:
                 return next((found for found in problems if found[1]), None)
         except EnvironmentProblem as problem:
             return 0, str(problem)
-
-    @property
-    def device_problem(self) -> str:
-        """Why the server cannot use its device now; empty if it can, or if there is no server."""
-        return "" if self._server is None else self._server.device_problem

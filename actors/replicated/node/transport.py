@@ -21,7 +21,7 @@ def validated_transport(transport: object) -> str:
 
 def offers_transport(actual: str, wanted: str) -> bool:
     """Return whether an actor with one value of the option may be given to a caller who has passed another."""
-    return wanted in (AUTO, actual)
+    return wanted in (AUTO, actual) or VERBS not in (wanted, actual)  # an actor with `AUTO` uses TCP
 
 
 def require_transport(name: str, actual: str, wanted: str) -> None:

@@ -156,7 +156,7 @@ class _Environment(MutableMapping[str, str]):
         return len(self._kernel.process.environ)
 
 
-def _no_device(allow_limit: bool = False) -> str:
+def _no_device() -> str:
     raise EnvironmentProblem("a simulated node has no RDMA device")
 
 

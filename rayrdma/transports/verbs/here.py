@@ -52,20 +52,17 @@ def lockable_bytes() -> float:
     return math.inf if limit == resource.RLIM_INFINITY or int(capabilities, 16) >> _CAP_IPC_LOCK & 1 else limit
 
 
-def check_usable_for_actors(allow_limit: bool = False) -> str:
+def check_usable_for_actors() -> str:
     """Return the description of the device that replicated actors would use on this host.
 
-    Args:
-        allow_limit: whether to accept a finite limit on locked memory, which also limits the size of an actor's state.
     Raises:
         EnvironmentProblem: there is no usable device, or too little memory may be locked.
     """
     device = open_device()
     device.close()
-    if (limit := lockable_bytes()) < (MIN_LOCKABLE_BYTES if allow_limit else math.inf):
-        why = f"verbs needs {MIN_LOCKABLE_BYTES >> 20} MiB" if allow_limit else "that would limit an actor's state"
+    if (limit := lockable_bytes()) < MIN_LOCKABLE_BYTES:
         raise EnvironmentProblem(
-            f"only {int(limit) >> 10:,} KiB may be locked, and {why}; start Ray after ulimit -l unlimited, or give its "
-            "container the capability IPC_LOCK"
+            f"only {int(limit) >> 10:,} KiB may be locked, and verbs needs {MIN_LOCKABLE_BYTES >> 20} MiB; start Ray "
+            "after ulimit -l unlimited, or give its container the capability IPC_LOCK"
         )
     return str(device)

@@ -162,7 +162,7 @@ class Node(ExitStack):
         self.callback(self.host.end)
 
     def share(self, host, memories, ids):
-        verbs_server, problem = self.host.call("start_verbs", True)
+        verbs_server, problem = self.host.call("start_verbs")
         assert not problem
         return MachineShare(self.address, host, memories, ids, self.host.call("where")[1], verbs_server)
 

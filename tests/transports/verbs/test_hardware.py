@@ -97,11 +97,9 @@ def test_infiniband_gets_a_route_header_if_either_port_needs_one(
     assert attributes.max_rd_atomic == attributes.max_dest_rd_atomic == 2
 
 
-def test_a_limit_on_locked_memory_is_accepted_only_on_request_and_if_it_is_large(monkeypatch):
+def test_a_limit_on_locked_memory_is_accepted_only_if_it_is_large(monkeypatch):
     monkeypatch.setattr(here, "lockable_bytes", lambda: here.MIN_LOCKABLE_BYTES)
-    assert here.check_usable_for_actors(allow_limit=True)
-    with pytest.raises(EnvironmentProblem, match=r"would limit an actor's state; start Ray after ulimit -l unlimited"):
-        here.check_usable_for_actors()
+    assert here.check_usable_for_actors()
     monkeypatch.setattr(here, "lockable_bytes", lambda: 8 << 20)
     with pytest.raises(EnvironmentProblem, match=r"only 8,192 KiB may be locked, and verbs needs 256 MiB"):
-        here.check_usable_for_actors(allow_limit=True)
+        here.check_usable_for_actors()

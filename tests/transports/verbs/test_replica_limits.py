@@ -53,7 +53,7 @@ def test_calls_wait_while_the_device_is_down_and_nothing_is_lost():
         node.wait_for_progress()
         subprocess.run(["ip", "link", "set", "eth0", "down"], check=True)
         try:
-            wait_for(lambda: "rxe0 is down" in node.host.call("device_problem"), "the report", SECONDS)
+            wait_for(lambda: "rxe0 is down" in str(node.host.call("failures")), "the report", SECONDS)
         finally:
             subprocess.run(["ip", "link", "set", "eth0", "up"], check=True)
         node.wait_for_progress()

@@ -24,19 +24,18 @@ def memory_actors(monkeypatch):
     monkeypatch.setattr(transport_choice, "addresses", lambda: {"node": HERE})
     with TemporaryDirectory(dir="/dev/shm") as directory:
         host = VerbsHost(LogDirectory(Path(directory).name), REGIONS, N)
-        start = SimpleNamespace(remote=lambda allow_limit: host.start(True))
+        start = SimpleNamespace(remote=host.start)
         yield {"node": SimpleNamespace(start_verbs=start, test_verbs=SimpleNamespace(remote=host.test))}
         host._server.close()
 
 
 def test_a_device_that_refuses_a_revoked_write_is_used(memory_actors):
-    choice = transport_choice.choose_transport("auto", memory_actors, 1)
+    choice = transport_choice.choose_transport("verbs", memory_actors, 1)
     assert ([*choice.servers], choice.unfit) == (["node"], ""), choice.reason
 
 
-@pytest.mark.parametrize("wanted", ["auto", "verbs"])
-def test_a_device_that_accepts_a_revoked_write_is_not_used(memory_actors, monkeypatch, wanted):
+def test_a_device_that_accepts_a_revoked_write_is_not_used(memory_actors, monkeypatch):
     monkeypatch.setattr(VerbsMemory, "_revoke", lambda memory, writing, part: setattr(writing, "allowed", False))
-    choice = transport_choice.choose_transport(wanted, memory_actors, 1)
+    choice = transport_choice.choose_transport("verbs", memory_actors, 1)
     assert (choice.servers, choice.unfit) == ({}, "node")
     assert choice.reason.endswith("the device has accepted a write after its permission was revoked")

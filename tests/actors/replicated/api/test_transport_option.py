@@ -4,6 +4,7 @@ import pytest
 
 import rayrdma
 from rayrdma.actors.replicated.hosting import status_collection
+from rayrdma.actors.replicated.hosting.verbs_host import VerbsHost
 from rayrdma.actors.replicated.spec.actor_spec import VerbsUnavailable
 from rayrdma.actors.replicated.spec.status import Failure
 from rayrdma.testing import SimulatedCluster
@@ -20,10 +21,18 @@ def test_verbs_is_refused_in_one_line():
         rayrdma.replicated(transport="verbs")(Box).remote()
 
 
+def test_no_device_is_tried_by_default(monkeypatch):
+    tried = []
+    monkeypatch.setattr(VerbsHost, "start", lambda host: tried.append(host) or ("", "it has no device"))
+    with SimulatedCluster(nodes=3):
+        assert rayrdma.replicated()(Box).remote().status().transport == "tcp"
+    assert not tried
+
+
 def test_a_running_actor_with_another_transport_is_refused():
     with SimulatedCluster():
         named = rayrdma.replicated()(Box).options(name="box", get_if_exists=True)
-        assert named.remote() == named.remote()
+        assert named.remote() == named.options(transport="tcp").remote()
         with pytest.raises(rayrdma.UsageError, match=r'already runs with transport="auto", not "verbs"; omit'):
             named.options(transport="verbs").remote()
         rayrdma.Group("group")

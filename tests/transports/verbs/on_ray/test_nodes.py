@@ -21,7 +21,7 @@ from tests.actors.leftovers import wait_for
 
 pytestmark = pytest.mark.verbs
 
-SECONDS, FALLBACK_TIMEOUT_S = 240.0, 40.0
+SECONDS, REPORT_TIMEOUT_S = 240.0, 40.0
 ADDRESS = "10.0.3.1"
 
 
@@ -83,12 +83,13 @@ def wait_until_whole(box, transport, first_memory=0, timeout_s=SECONDS):
         time.sleep(1)
 
 
-def test_one_node_without_a_device_makes_auto_fall_back_and_verbs_refuse(nodes):
-    box = create("mixed")
-    status = box.status()
-    assert (box.add(), status.transport) == (1, "tcp")
-    assert status.transport_reason == f"node {ADDRESS} cannot use RDMA: {VARIABLE}=none disables verbs on this host"
+def test_nodes_with_devices_use_tcp_by_default(nodes):
+    box = create("rdma", machines=2)
+    assert (box.add(), box.status().transport) == (1, "tcp")
     box.stop()
+
+
+def test_one_node_without_a_device_makes_verbs_refuse(nodes):
     with pytest.raises(
         rayrdma.EnvironmentProblem, match=r'has transport="verbs", but node .* cannot use RDMA: [^\n]*$'
     ):
@@ -106,17 +107,17 @@ def test_the_benchmark_compares_verbs_with_tcp(nodes):
     nodes.cluster.remove_node(third, allow_graceful=True)
 
 
-def test_a_replaced_node_keeps_verbs_if_it_has_a_device(nodes):
+def test_a_replaced_node_keeps_verbs(nodes):
     third = nodes.add("rxe0", "replaced")
-    box = create("replaced")
+    box = create("replaced", transport="verbs")
     assert box.add(bytes(1 << 20)) == 1
-    assert wait_until_whole(box, "verbs").transport_reason == "all its nodes passed the RDMA connection test"
-    for count, (device, transport) in enumerate([("rxe0", "verbs"), ("none", "tcp")], start=1):
-        spare = nodes.add(device, "replaced")
+    wait_until_whole(box, "verbs")
+    for count in 1, 2:
+        spare = nodes.add("rxe0", "replaced")
         nodes.cluster.remove_node(third, allow_graceful=True)
         assert box.add() == 2 * count
         third = spare
-        wait_until_whole(box, transport, 3 * count)
+        wait_until_whole(box, "verbs", 3 * count)
         assert box.add() == 2 * count + 1
     os.kill(box.status().leader.pid, signal.SIGKILL)
     assert box.add() == 6
@@ -124,22 +125,19 @@ def test_a_replaced_node_keeps_verbs_if_it_has_a_device(nodes):
     nodes.cluster.remove_node(third, allow_graceful=True)
 
 
-def test_a_device_that_fails_under_load_makes_auto_fall_back(nodes):
+def test_a_device_that_fails_under_load_is_reported_and_calls_continue(nodes):
     """Two software devices of one host cannot reach each other, so the node has an address of its own, and loses it."""
     shell("ip addr add 10.0.3.2/32 dev eth0")
     gids = Path("/sys/class/infiniband/rxe0/ports/1/gids")
     (index,) = wait_for(lambda: [n for n in range(8) if "0a00:0302" in (gids / str(n)).read_text()], "the new GID")
     nodes.add(f"rxe0:1:{index}", "fragile")
-    box = create("fragile")
+    box = create("fragile", transport="verbs")
     assert (status := box.status()).transport == "verbs", status.transport_reason
     wait_until_whole(box, "verbs")
-    count, causes, deadline = box.add(), set(), time.monotonic() + FALLBACK_TIMEOUT_S
+    count, deadline = box.add(), time.monotonic() + REPORT_TIMEOUT_S
     shell("ip addr del 10.0.3.2/32 dev eth0")
-    while (status := box.status()).transport != "tcp":
-        causes |= {failure.cause for failure in status.failures}
-        assert box.add.options(timeout=FALLBACK_TIMEOUT_S)() == (count := count + 1)
+    while f"GID {index}" not in str((status := box.status()).failures):
+        assert box.add.options(timeout=REPORT_TIMEOUT_S)() == (count := count + 1)
         assert time.monotonic() < deadline, str(status)
-    assert any(f"GID {index}" in cause for cause in causes), causes
-    assert f"has no GID {index}" in wait_until_whole(box, "tcp", timeout_s=FALLBACK_TIMEOUT_S).transport_reason
     assert box.add() == count + 1
     box.stop()
