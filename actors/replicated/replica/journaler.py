@@ -71,6 +71,10 @@ MAX_INLINE_WRITE_S = 0.002
 """The replica's thread writes to storage itself only if the previous write was faster than this. Otherwise it leaves
 the write to the storage thread, because a slow storage might block it forever.
 """
+GATHER_SHARE, MAX_GATHER_S = 1 / 3, 0.05
+"""After a write to a bucket, the next one waits for this share of its duration, until its callers have called again.
+Otherwise they would all just miss that write, and wait for two.
+"""
 FENCED_ACQUIRE = "acquire_fenced"
 """The name of the primitives' method that issues a fencing token."""
 URGENT_METHODS = OUTBOX_PREFIX, START_MOVE, FINISH_MOVE, FENCED_ACQUIRE
@@ -161,6 +165,7 @@ class Journaler:
         self._is_bucket, self._responded_at = local_path(storage.place) is None, -math.inf
         # The pause that the last heartbeat announced, and how late the next one may be before responses wait for it.
         self._pause_s = self._heartbeat_grace_s = 0.0
+        self._expected_responses, self._gather_until = 0, -math.inf  # see `GATHER_SHARE`
         self.last_error = ""
 
     # Methods that the replica's thread calls
@@ -359,6 +364,8 @@ class Journaler:
             with self._lock:
                 interval_s = min(HEARTBEAT_INTERVAL_S, self._flush_s / 2 or HEARTBEAT_INTERVAL_S)
                 self._work_available.wait_for(lambda: self._held or self._has_waiter or self._closed, interval_s)
+                if self._is_bucket and (gather_s := self._gather_until - monotonic()) > 0:
+                    self._work_available.wait_for(self._has_gathered, gather_s)
             # Tell the log clock that a write begins. Clients cannot renew their leases while responses are held back,
             # so a long write must not make those leases expire.
             clock.begin_storing()
@@ -370,8 +377,18 @@ class Journaler:
             else:
                 clock.end_storing()
 
+    def _has_gathered(self) -> bool:
+        return len(self._held) >= self._expected_responses or self._has_waiter or self._closed
+
+    def _expect_callers(self, count: int, began: float) -> None:
+        """Let the next write wait for the callers that are about to get their responses."""
+        now = monotonic()
+        self._expected_responses = len(self._held) + count
+        self._gather_until = now + min((now - began) * GATHER_SHARE, MAX_GATHER_S)
+
     def _store_and_release(self) -> None:
         """Store the batches, heartbeat and snapshot that are due, then send the responses that waited for them."""
+        began = monotonic()
         with self._lock:
             held, self._held = self._held, []
             is_awaited = bool(held) or self._has_waiter
@@ -401,6 +418,7 @@ class Journaler:
             if self.last_error:
                 self.last_error = ""
                 background_failures.resolve(self._actor_id, JOURNAL_JOB)
+            self._expect_callers(len(held), began)
             if not self._closed:
                 self._send_held(held, leader)
         except Moved:
