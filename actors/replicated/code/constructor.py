@@ -9,7 +9,7 @@ from contextlib import contextmanager, nullcontext
 from typing import Any
 
 from rayrdma.actors.ray_support.variables import with_variables
-from rayrdma.actors.replicated.code.environment_check import warn_if_environment_is_changed
+from rayrdma.actors.replicated.code.environment_check import refusing_local_dependence
 from rayrdma.actors.replicated.code.logging_check import warn_if_logging_is_configured
 from rayrdma.actors.replicated.code.settings_check import watching_settings
 from rayrdma.actors.replicated.code.stray_threads import end_stray_threads, recording_threads
@@ -54,7 +54,7 @@ def construct(
     with (
         warn_if_logging_is_configured(cls),
         with_variables(env_vars),
-        warn_if_environment_is_changed(cls),
+        refusing_local_dependence(cls),
         recording_threads() as threads,
         watching_settings(cls) as configured,
         constructing() as seeded,

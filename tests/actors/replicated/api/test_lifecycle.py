@@ -185,14 +185,16 @@ def test_a_part_of_the_state_with_a_finalizer_gets_a_warning(simulated_cluster):
         create(Holder)
 
 
-def test_a_constructor_that_sets_a_variable_gets_a_warning(simulated_cluster, monkeypatch):
+def test_a_constructor_that_sets_a_variable_is_refused(simulated_cluster, monkeypatch):
     class Model:
         def __init__(self):
             os.environ["MODEL_THREADS"] = "2"
 
     monkeypatch.setenv("MODEL_THREADS", "1")
-    with pytest.warns(UserWarning, match="changes MODEL_THREADS in os.environ.*env_vars"):
-        create(Model)
+    for _ in range(2):
+        with pytest.raises(rayrdma.UsageError, match=r"changes MODEL_THREADS in os\.environ.*env_vars"):
+            create(Model)
+    assert os.environ["MODEL_THREADS"] == "1"
 
 
 def test_an_async_constructor_is_refused_with_a_remedy_that_works(simulated_cluster):
