@@ -18,15 +18,19 @@ import ray
 from ray.exceptions import GetTimeoutError, RayError
 
 from rayrdma.actors.replicated.caller.call_router import CallRouter
+from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
 from rayrdma.actors.replicated.caller.refs.pooled_ref import PooledRef, pool_of
 from rayrdma.actors.replicated.caller.refs.ray_actors import gateways_of, hosts_leader
 from rayrdma.actors.replicated.code.bundle import bundle_upgrade, read_code
 from rayrdma.actors.replicated.code.class_inspection import check_supports_event_loop, methods_of
+from rayrdma.actors.replicated.code.migrations import Superseded
 from rayrdma.actors.replicated.common.background_failures import describe
 from rayrdma.actors.replicated.common.ray_tasks import get_result
 from rayrdma.actors.replicated.directory.name_lock import UpgradeLock
 from rayrdma.actors.replicated.directory.recovery import router_for
 from rayrdma.actors.replicated.node.errors import ActorStopped
+from rayrdma.actors.replicated.spec.limits import shape_for
+from rayrdma.actors.replicated.spec.settings import Settings
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import UPGRADE
@@ -67,6 +71,7 @@ def upgrade_actor(
     ref.require_gateways()
     if cls is None:
         return rolling_restart(gateways_of(ref.log.name), timeout)
+    settings = None if isinstance(cls, type) else getattr(cls, "_settings", None)
     cls = cls if isinstance(cls, type) else getattr(cls, "_kind", cls)
     if not isinstance(cls, type):
         raise UsageError(f"upgrade() takes the new version of the class, not {cls!r}")
@@ -77,6 +82,7 @@ def upgrade_actor(
     options = CarryOver("", bool(let_finish), _task_labels(restart), between_rounds=not interrupt)
     upgrade = partial(_upgrade_under_lock, cls, methods, options, timeout)
     if not ref.spec.is_pool:
+        _check_same_limit(cls, settings, ref)
         upgrade(current)
         router.refresh_version()
         return None
@@ -84,12 +90,29 @@ def upgrade_actor(
     members = [member for member in pool_of(ref).members(MAX_POOL_MEMBERS) if member.facts.kind == label]
     if not members:
         raise UsageError(f"pool {ref.name!r} has no actor of class {label}. Its status().objects lists its classes.")
+    for member in members:
+        _check_same_limit(cls, settings, member)
     # Without the pool's own lock, a later upgrade could overtake this one between two members.
     with UpgradeLock(ref.name, monotonic() + timeout) as lock:
         for member in members:
             lock.check()
             with contextlib.suppress(ActorStopped):
                 upgrade(router_for(member).locate())
+
+
+def _check_same_limit(cls: type, settings: Settings | None, ref: ActorRef) -> None:
+    """Raise UsageError if a class's decorator asks for another ``state_bytes`` or ``atomic`` than the actor has."""
+    if not isinstance(settings, Settings):
+        return
+    differs = {"state_bytes": shape_for(settings.state_bytes).limit != shape_for(ref.spec.shape.state_bytes).limit}
+    # The spec of a pooled actor does not say whether it is atomic.
+    differs["atomic"] = not isinstance(ref, PooledRef) and settings.atomic != ref.spec.atomic
+    for option in filter(differs.get, differs):
+        raise UsageError(
+            f"nothing was upgraded, because {cls.__name__} has another {option} than {ref.name!r}, which an upgrade "
+            f"cannot change; pass {cls.__name__}.__wrapped__ to upgrade only the code, and to apply the option, run "
+            "`rayrdma stop` on the stored actor and call .remote() again"
+        )
 
 
 def _task_labels(restart: Any) -> list[str]:
@@ -115,6 +138,9 @@ def _upgrade_with_retries(
     while True:
         try:
             return _upgrade_class(cls, methods, options, timeout, lock, router)
+        except Superseded:
+            if monotonic() >= deadline:
+                raise
         except _Interrupted as reason:
             if monotonic() >= deadline:
                 raise EnvironmentProblem(f"nothing was upgraded, because {reason}; try again") from reason.__cause__

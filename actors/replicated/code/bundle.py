@@ -31,6 +31,7 @@ import msgspec
 from rayrdma.actors.replicated.code.captured_values import captured_digest, dumps_current, with_content_class_id
 from rayrdma.actors.replicated.code.class_inspection import Returns, async_methods_of, returns_of
 from rayrdma.actors.replicated.code.data_files import DataFile, are_replaced, find_data_files, with_history
+from rayrdma.actors.replicated.code.migrations import Migration, is_due, migrate_of, migrations_of
 from rayrdma.actors.replicated.code.packages import bundled_package, find_spec, is_user_module, package_of
 from rayrdma.actors.replicated.code.shipped_modules import Outdated, Source, absent_actors, is_being_imported
 from rayrdma.legacy import accepts_old_names
@@ -68,7 +69,7 @@ class ModuleSource(Record, frozen=True):
     absent_actors: tuple[str, ...] = ()
 
 
-@hashed_without("data_files", "removed", "has_old_names")
+@hashed_without("data_files", "removed", "has_old_names", "migrations", "replaces")
 class ClassCode(Record, frozen=True):
     """One version of an actor's class, with the modules that it needs.
 
@@ -88,6 +89,8 @@ class ClassCode(Record, frozen=True):
         removed: the modules that only earlier versions had. The actor's job may still have their files.
         has_old_names: whether the actor's code may use the names in `rayrdma.legacy`. That is the default, because
             releases up to 0.5.0 did not store this field.
+        migrations: those that the state has behind it under this version, oldest first. Use `past_migrations`.
+        replaces: the ``version`` for which the upgrade to this one was prepared; empty for a new actor.
     """
 
     version: str
@@ -102,6 +105,17 @@ class ClassCode(Record, frozen=True):
     data_files: tuple[DataFile, ...] = ()
     removed: tuple[str, ...] = ()
     has_old_names: bool = True
+    migrations: tuple[Migration, ...] = ()
+    replaces: str = ""
+
+    @property
+    def past_migrations(self) -> tuple[Migration, ...]:
+        """The migrations that the state has behind it. Releases up to 0.5.0 only show that of this version."""
+        if self.migrations or self.migration is not None:
+            return self.migrations or (((self.migration, b""),) if self.migration else ())
+        parts = (part for each in self.modules.values() for part in ast.walk(_parse_without_docstrings(each.text)))
+        found = (part for part in parts if isinstance(part, ast.FunctionDef) and part.name == "migrate")
+        return tuple((_ast_digest(part), b"") for part in found)
 
     @property
     def needs_old_names(self) -> bool:
@@ -166,6 +180,7 @@ def bundle_class(
         packed = with_content_class_id(cls, packed, sources)
     migration, returns, waits = _migration_digest(cls), returns_of(cls), async_methods_of(cls)
     code = ClassCode(version, packed, dict(methods), sources, captured, migration, True, returns, waits)
+    code = msgspec.structs.replace(code, migrations=migrations_of(cls, migration))
     # A stored actor's step or task may create another actor from the stored modules.
     return msgspec.structs.replace(code, data_files=find_data_files(code.sources), has_old_names=accepts_old_names())
 
@@ -173,12 +188,9 @@ def bundle_class(
 def bundle_upgrade(cls: type, methods: Mapping[str, bool], before: ClassCode) -> ClassCode | None:
     """Return the bundle for upgrading an actor from the bundle ``before`` to ``cls``, or None if nothing changed.
 
-    If only captured values or other modules have changed, and not the class's source, then the class's ``migrate`` has
-    already converted the state, and the upgrade does not call it again.
-
     Raises:
         EnvironmentProblem: a module's file was changed after this process imported it.
-        UsageError: the class is another version of a library's class.
+        UsageError: the class is another version of a library's class, or it is unclear whether to call ``migrate``.
     """
     old = before.modules
     code = bundle_class(cls, methods, others=old, current=True)
@@ -192,7 +204,14 @@ def bundle_upgrade(cls: type, methods: Mapping[str, bool], before: ClassCode) ->
             f"{cls.__name__} is part of the library {package_of(cls.__module__)}, which is not shipped with an actor; "
             "install the new version on all nodes, and move the actor to a new cluster"
         )
-    if code.version != before.version or before.migration not in (None, code.migration):
+    code, past = msgspec.structs.replace(code, replaces=before.version), before.past_migrations
+    has_new_source = code.version != before.version or before.migration not in (None, code.migration)
+    if code.migrations and is_due(cls, code.migrations[0], past, has_new_source) and has_new_source:
+        return msgspec.structs.replace(code, migrations=(*past, *code.migrations))
+    # Record the present helpers, whose captured values the next upgrade would otherwise take for an edit.
+    past = (*(each for each in past if each[0] not in dict(code.migrations)), *code.migrations)
+    code = msgspec.structs.replace(code, migrations=past, migrates=False)
+    if has_new_source:
         return code
     texts = [(old[name].text, source.text) for name, source in code.modules.items() if name in old]
     has_same_values = code.captured == before.captured and not are_replaced(before.data_files, code.data_files)
@@ -200,13 +219,12 @@ def bundle_upgrade(cls: type, methods: Mapping[str, bool], before: ClassCode) ->
         _ast_digest(_parse_without_docstrings(a)) == _ast_digest(_parse_without_docstrings(b)) for a, b in texts
     ):
         return None
-    return msgspec.structs.replace(code, migrates=False)
+    return code
 
 
 def _migration_digest(cls: type) -> bytes:
     """Return a digest of the source of a class's ``migrate`` method; empty if there is no such method or no source."""
-    migrate = getattr_static(cls, "migrate", None)
-    if not isinstance(migrate, classmethod) or not isinstance(function := unwrap(migrate.__func__), FunctionType):
+    if (function := migrate_of(cls)) is None:
         return b""
     code = function.__code__
     for part in ast.walk(

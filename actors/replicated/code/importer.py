@@ -13,9 +13,11 @@ from functools import lru_cache, partial
 from types import ModuleType
 
 import cloudpickle
+import msgspec
 
 from rayrdma.actors.replicated.code.bundle import NO_CODE, ClassCode, check_same_modules, read_code
 from rayrdma.actors.replicated.code.data_files import DataFile, find_outdated, upgrade_problem
+from rayrdma.actors.replicated.code.migrations import Superseded
 from rayrdma.actors.replicated.code.ray_guard import install_ray_guard
 from rayrdma.actors.replicated.code.result_check import check_results
 from rayrdma.actors.replicated.code.shipped_modules import ShippedModules, Source
@@ -117,6 +119,8 @@ def hosted_actors() -> list[str]:
 class UserProcessModules:
     """The modules of a process that runs a user's program. They are only compared with a bundle, never replaced."""
 
+    code = NO_CODE  # the bundle that was used last
+
     def use(self, code: ClassCode) -> None:
         """Check that this process's modules match the bundled ones.
 
@@ -124,6 +128,7 @@ class UserProcessModules:
             CodeUnavailable: a module is missing or differs.
         """
         check_same_modules(code)
+        self.code = code
         if code.needs_old_names:  # otherwise this replica would fail where the others succeed
             accept_old_names(code.version)
 
@@ -132,17 +137,23 @@ USER_PROCESS_MODULES = UserProcessModules()
 Modules = BundleImporter | UserProcessModules
 
 
-def _check_files(old: bytes, new: bytes) -> None:
-    if problem := upgrade_problem(read_code(old).data_files, read_code(new).data_files):
+def _check_versions(encoded_old: bytes, encoded_new: bytes) -> None:
+    old, new = read_code(encoded_old), read_code(encoded_new)
+    # The lock on an actor's upgrades is not enough, because the command of an interrupted job may arrive late.
+    if new.replaces not in ("", old.version):
+        raise Superseded("nothing was upgraded, because another upgrade was committed meanwhile; try again")
+    if problem := upgrade_problem(old.data_files, new.data_files):
         raise UsageError(f"nothing was upgraded: {problem}")
 
 
 def _check_upgrade(
     modules: Modules, machine: ActorMachine, use_new: Callable[[], object], use_old: Callable[[], object]
 ) -> None:
-    """Raise UsageError if the new version, which must be in use, lacks a data file here or the class of a result."""
-    new = modules.code if isinstance(modules, BundleImporter) else NO_CODE  # a joined process has its own files
-    _check_files(machine.encoded_code(), ENCODE(new))
+    """Raise UsageError if the new version, which must be in use, is stale, or lacks a file or a result's class."""
+    new = modules.code
+    if not isinstance(modules, BundleImporter):  # a joined process has its own files
+        new = msgspec.structs.replace(new, data_files=())
+    _check_versions(machine.encoded_code(), ENCODE(new))
     check_results(machine, use_new, use_old)
 
 
@@ -163,7 +174,7 @@ def make_class_loader(modules: Modules, first: ClassCode) -> Callable[[bytes], t
         set_migrates(cls, code.migrates)
         return cls
 
-    return ShippedVersions(load, partial(_check_upgrade, modules), _check_files, ENCODE(first))
+    return ShippedVersions(load, partial(_check_upgrade, modules), _check_versions, ENCODE(first))
 
 
 def make_pool_class_loader(modules: BundleImporter) -> ClassLoader:
@@ -181,4 +192,4 @@ def make_pool_class_loader(modules: BundleImporter) -> ClassLoader:
             set_migrates(cls, code_of(code).migrates)
         return cls
 
-    return ShippedVersions(load, check_results, _check_files)
+    return ShippedVersions(load, check_results, _check_versions)

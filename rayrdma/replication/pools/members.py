@@ -16,13 +16,12 @@ from typing import Any, Protocol, TypeAlias
 
 from msgspec.structs import replace
 
-from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.model.errors import UsageError
 from rayrdma.replication.blobs.pickles import without_buffers
 from rayrdma.replication.consensus.interface import READ_MOMENT, BackgroundCall, CodeUnavailable, Moment
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, pooled_class_key, read_class
 from rayrdma.replication.serde.calls import may_import
-from rayrdma.replication.serde.conversion import missing_field_error
 from rayrdma.replication.serde.instance import load_state, pack_loadable_state, pack_state
 from rayrdma.replication.serde.instance import own_class as own_class  # stored pickles refer to it in this module
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
@@ -232,12 +231,9 @@ class Member(ExecutionUnit):
     def _upgrade(self, version: bytes) -> None:
         # Check this before the import, because a pool keeps its modules, which would hold the wrong files.
         if not self.execution.is_replay and isinstance(loader := self._loader(), ShippedVersions):
-            loader.check_files(self.pooled.code, read_class(version).code)
+            loader.check_versions(self.pooled.code, read_class(version).code)
         value = self._convert_state(version, trial=not self.execution.is_replay)
         self._load_version(version)
-        if reason := missing_field_error(value):
-            self._load_version(b"")
-            raise EnvironmentProblem(f"nothing was upgraded: {reason}")
         self.set_checkpoint(pack_state(value))
         self.pooled, self.record.key = read_class(version), pooled_class_key(version)
         self._set_state(value, b"")

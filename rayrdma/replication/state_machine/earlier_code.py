@@ -22,13 +22,14 @@ class ShippedVersions:
 
     Attributes:
         check_results: implements `ActorMachine.check_results`, which needs the modules' source.
-        check_files: raises UsageError if this node lacks a data file for an upgrade between two encoded versions.
+        check_versions: raises UsageError if an upgrade between two encoded versions was prepared for another one, or
+            if this node lacks one of its data files.
         first: the encoded code for which a stand-alone actor's empty version stands until the next restore.
     """
 
     load: Callable[..., type]
     check_results: Callable[..., None]
-    check_files: Callable[[bytes, bytes], None]
+    check_versions: Callable[[bytes, bytes], None]
     first: bytes = JOB_CODE
 
     def __call__(self, *arguments: Any) -> type:

@@ -8,18 +8,29 @@ import pytest
 import rayrdma
 from rayrdma.actors.replicated.api import upgrade
 from rayrdma.actors.replicated.directory.name_lock import LEASE_S, NameLock
+from rayrdma.model.regions import ENCODE
+from rayrdma.replication.consensus.interface import UPGRADE
+from rayrdma.replication.pools.member_record import PooledClass
+
+MIGRATE = """
+def migrate(cls, old):
+    new = cls()
+    new.releases = [*old["releases"], {number}]
+    return new
+"""
 
 
-def release(number):
+def release(number, migrates=True):
+    """Return a version of a class, with a migration of its own."""
+    namespace = {"__name__": __name__}
+    exec(MIGRATE.format(number=number), namespace)
+
     class Shop:
         def __init__(self):
             self.releases = [number]
 
-        @classmethod
-        def migrate(cls, old):
-            new = cls()
-            new.releases[:0] = old["releases"]
-            return new
+        if migrates:
+            migrate = classmethod(namespace["migrate"])
 
         def history(self):
             return self.releases
@@ -29,7 +40,7 @@ def release(number):
 
 @pytest.fixture(params=[None, "pool"])
 def shop(world, request):
-    return rayrdma.replicated(release(0)).options(name="shop", pool=request.param).remote()
+    return rayrdma.replicated(release(0, migrates=False)).options(name="shop", pool=request.param).remote()
 
 
 @pytest.fixture
@@ -63,6 +74,35 @@ def test_an_upgrade_waits_for_another_only_until_its_timeout(shop, slow_upgrade)
     with pytest.raises(rayrdma.EnvironmentProblem, match="another upgrade of 'shop' is still in progress"):
         shop.upgrade(release(2), timeout=1)
     slow_upgrade.result()
+    assert shop.history() == [0, 1]
+
+
+def test_an_upgrade_that_is_repeated_while_its_first_command_is_in_flight_migrates_once(shop, monkeypatch):
+    def commit_the_first_attempt(cls, methods, before):
+        monkeypatch.setattr(upgrade, "bundle_upgrade", bundle_upgrade)
+        code = bundle_upgrade(cls, methods, before)
+        version = ENCODE(PooledClass(ENCODE(code), code.version, methods)) if shop.status().pool else ENCODE(code)
+        shop._router.call(UPGRADE, (version,), {}, None, False)
+        return code
+
+    bundle_upgrade = upgrade.bundle_upgrade
+    monkeypatch.setattr(upgrade, "bundle_upgrade", commit_the_first_attempt)
+    shop.upgrade(release(1))
+    assert shop.history() == [0, 1]
+
+
+def test_a_command_that_arrives_after_its_repetition_is_refused(shop, monkeypatch):
+    def record(*args):
+        codes.append(bundle_upgrade(*args))
+        return codes[-1]
+
+    bundle_upgrade, codes = upgrade.bundle_upgrade, []
+    monkeypatch.setattr(upgrade, "bundle_upgrade", record)
+    shop.upgrade(release(1))
+    (code,) = codes
+    version = ENCODE(PooledClass(ENCODE(code), code.version, code.methods)) if shop.status().pool else ENCODE(code)
+    with pytest.raises(rayrdma.UsageError, match="another upgrade was committed meanwhile"):
+        shop._router.call(UPGRADE, (version,), {}, None, False)
     assert shop.history() == [0, 1]
 
 

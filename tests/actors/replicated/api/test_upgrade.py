@@ -8,7 +8,6 @@ import shutil
 import subprocess
 import sys
 import time
-from dataclasses import field, make_dataclass
 from pathlib import Path
 from typing import Any
 
@@ -17,13 +16,8 @@ import ray
 
 import rayrdma
 from rayrdma.actors.process import omega
-from rayrdma.actors.replicated.code.bundle import bundle_class
-from rayrdma.actors.replicated.code.upgrade_dry_run import dry_run_upgrade
 from rayrdma.actors.replicated.directory.create import leave_pool
 from rayrdma.model.errors import EnvironmentProblem, UsageError
-from rayrdma.model.regions import ENCODE
-from rayrdma.replication.serde.calls import pack
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.version import VERSION
 from tests.actors.heads import head
 from tests.actors.tally_versions import Counts, Pairs
@@ -88,33 +82,6 @@ def test_an_upgrade_that_can_not_be_changes_nothing(clean_world: Any) -> None:
         assert (tally.add("a"), tally.upgraded()) == (3, 1)
     finally:
         tally.stop()
-
-
-def shop(*new: Any) -> type:
-    """A version of a class whose state has a dataclass, with these fields besides."""
-    Item = make_dataclass("Item", [("name", str), *new])
-
-    class Shop:
-        def __init__(self) -> None:
-            self.items = {1: [Item("apple")]}
-
-        def names(self) -> list[str]:
-            return [item.name for items in self.items.values() for item in items if isinstance(item, Item)]
-
-    return Shop
-
-
-@pytest.mark.live
-@pytest.mark.slow
-def test_a_dataclass_may_not_lose_a_field_by_an_upgrade() -> None:
-    first, plain, made = (
-        bundle_class(kind, {"names": False})
-        for kind in (shop(), shop(("price", int, 0)), shop(("tags", list, field(default_factory=list))))
-    )
-    state = ActorMachine(shop()()).snapshot()
-    assert isinstance(dry_run_upgrade(first, pack((ENCODE(plain),)), state, 60), int)
-    told = dry_run_upgrade(first, pack((ENCODE(made),)), state, 60)
-    assert str(told).startswith("Item.tags is a new field, which existing Item instances would lack; ")
 
 
 @pytest.mark.slow
@@ -256,3 +223,15 @@ def test_an_object_lives_on_when_rayrdma_itself_is_upgraded(
         told, _ = job.communicate("\n")
     ours = re.sub(r"(\x1b\[[\d;]*m)*\(raylet\).*\n", "", told).splitlines()  # Ray may speak in the midst of a line
     assert ours == [f"99.0 2 {VERSION}", "99.0 3 99.0", f"{VERSION} 4 99.0 set()"]
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("pool_name", [None, "tallies"])
+def test_an_upgrade_does_not_silently_keep_another_limit(world: Any, pool_name: str | None) -> None:
+    tally = rayrdma.replicated(state_bytes=100_000, pool=pool_name)(Counts).remote()
+    larger = rayrdma.replicated(state_bytes=200_000)(Pairs)
+    with pytest.raises(UsageError, match=r"^nothing was upgraded, .* another state_bytes .* Pairs\.__wrapped__"):
+        tally.upgrade(larger)
+    tally.upgrade(larger.__wrapped__)
+    tally.upgrade(rayrdma.replicated(state_bytes=100_000)(Counts))
+    assert tally.upgraded() == 2

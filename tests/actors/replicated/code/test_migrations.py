@@ -1,0 +1,104 @@
+"""The same migration never runs twice on one state."""
+
+import msgspec
+import pytest
+
+import rayrdma
+from rayrdma.actors.replicated.code.bundle import bundle_class, bundle_upgrade
+from tests.actors.tally_versions import Counts, Pairs
+from tests.simulated import restart_cluster
+
+
+class Euros:
+    def __init__(self):
+        self.amount = 5
+
+    def balance(self):
+        return self.amount
+
+
+class Cents(Euros):
+    @classmethod
+    def migrate(cls, old):
+        new = cls.__new__(cls)
+        new.amount = cls.convert(old["amount"])
+        return new
+
+    @staticmethod
+    def convert(amount):
+        return 100 * amount
+
+
+class Later(Cents):
+    def currency(self):
+        return "EUR"
+
+
+class Tidied(Euros):
+    pass
+
+
+class OtherHelper(Cents):
+    @staticmethod
+    def convert(amount):
+        return 10 * amount
+
+
+class WithBonus(Euros):
+    @classmethod
+    def migrate(cls, old):
+        new = cls.__new__(cls)
+        new.amount = old["amount"] + 1
+        return new
+
+
+def runs(*releases):
+    """Return for each upgrade through some releases whether it calls migrate."""
+    code, found = bundle_class(releases[0], {}), []
+    for release in releases[1:]:
+        code = bundle_upgrade(release, {}, code)
+        found.append(code.migrates)
+    return found
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("pool", [None, "banks"])
+def test_a_migration_that_stays_in_later_releases_runs_once_even_across_a_restart(world, pool):
+    rayrdma.init(world.disk.path)
+    bank = rayrdma.replicated(Euros).options(name="bank", pool=pool).remote()
+    bank.upgrade(Cents)
+    restart_cluster(world)
+    rayrdma.init(world.disk.path)
+    bank = rayrdma.get_actor("bank")
+    bank.upgrade(Later)
+    assert bank.balance() == 500
+
+
+@pytest.mark.parametrize(
+    ("releases", "expected"),
+    [
+        ((Cents, Later), [False]),  # the constructor has created the state in the new form
+        ((Euros, Later), [True]),
+        ((Euros, Cents, Tidied, Later, WithBonus), [True, False, False, True]),
+        ((Counts, Pairs, Counts, Pairs), [True, True, True]),  # each undoes the other
+    ],
+)
+def test_a_migration_runs_only_if_the_state_has_not_had_it(releases, expected):
+    assert runs(*releases) == expected
+
+
+@pytest.mark.parametrize(
+    ("releases", "reason"),
+    [((Cents, WithBonus, Cents), "another migration has followed it"), ((Cents, OtherHelper), "uses has changed")],
+)
+def test_a_migration_that_may_or_may_not_be_due_is_refused(releases, reason):
+    with pytest.raises(rayrdma.UsageError, match=f"^nothing was upgraded, .*{reason}; remove migrate"):
+        runs(Euros, *releases)
+
+
+def test_the_migration_of_a_version_that_a_release_has_stored_counts():
+    class LaterBonus(WithBonus):
+        pass
+
+    stored = msgspec.structs.replace(bundle_class(WithBonus, {}), migrations=())
+    assert not bundle_upgrade(LaterBonus, {}, stored).migrates
