@@ -169,7 +169,7 @@ def test_what_the_simulator_runs_does_no_io() -> None:
         "replication/serde/pickling.py": {"io"},  # BytesIO
         "replication/serde/script_classes.py": {"secrets"},  # for the id of a class, which its pickle carries
         "replication/serde/old_pickles.py": {"io"},
-        "replication/serde/script_keys.py": {"io"},
+        **{f"replication/serde/{name}.py": {"io"} for name in ("conversion", "script_keys")},
         "replication/blobs/pickles.py": {"io"},
         "replication/serde/state_parts.py": {"io", "threading"},  # to recognize files, conditions and threads
         # The actor's own event loop uses asyncio's tasks and locks, and none of its I/O.
@@ -183,7 +183,7 @@ def test_what_the_simulator_runs_does_no_io() -> None:
         "replication/coroutines/rounds.py": {"asyncio"},  # or a task group
         "replication/carry_over/migration.py": {"asyncio"},  # or a future
         "replication/coroutines/construction.py": {"asyncio"},
-        **{f"replication/serde/{name}.py": {"asyncio"} for name in ("awaitables", "references")},
+        **{f"replication/serde/{name}.py": {"asyncio"} for name in ("awaitables", "declared", "references")},
         **{f"replication/coroutines/frames/{name}.py": {"asyncio"} for name in ("loading", "pickler")},
         "replication/serde/python_versions.py": {"asyncio", "pathlib"},  # to recognize queues and paths
     }

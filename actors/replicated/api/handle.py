@@ -181,9 +181,9 @@ class Handle(Generic[T_co]):
         """Switch all replicas to a new version of the actor's class, and keep the state.
 
         If the new class has a class method ``migrate``, it receives the old attributes as a dict and returns the new
-        instance. Otherwise the state is loaded as pickle does: through ``__setstate__`` if the class defines it, or
-        else with its attributes unchanged. The upgrade is first tried on a copy of the state. If that dry run raises an
-        exception, this method raises it and the actor is unchanged.
+        instance, unless the state has already had that migration. Otherwise the state is loaded as pickle does. New
+        fields and attributes then get their defaults. The upgrade is first tried on a copy of the state. If that dry
+        run raises an exception, this method raises it and the actor is unchanged.
 
         On the handle of a pool, each actor whose class has the same module and name is upgraded, one at a time.
 
@@ -201,7 +201,7 @@ class Handle(Generic[T_co]):
                 By default, the upgrade waits up to ``timeout`` until they are between two rounds.
         Raises:
             EnvironmentProblem: a node cannot run the new version, or does not finish within ``timeout``.
-            UsageError: ``kind`` is not a class with public methods; a pending message, timer, callback or waiting
+            UsageError: ``kind`` is not a class with public methods; the state, a pending message, a timer or a
                 coroutine does not fit the new version; or the replicas convert the state differently.
         """
         forbid_own_actor(self._origin)

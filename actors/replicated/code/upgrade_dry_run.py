@@ -9,7 +9,6 @@ from rayrdma.actors.replicated.code.importer import BundleImporter, make_class_l
 from rayrdma.actors.replicated.common.subprocess_call import call_in_subprocess
 from rayrdma.replication.consensus.interface import NO_STATE, UPGRADE, Moment
 from rayrdma.replication.coroutines.machine import CoroutineMachine
-from rayrdma.replication.serde.conversion import missing_field_error
 from rayrdma.replication.serde.values import load
 from rayrdma.version import FORMAT
 
@@ -49,4 +48,4 @@ def _run_upgrade(first: ClassCode, arguments: bytes, state: bytes, name: str) ->
         response: bytes = load(outcome)[0][0]
         return response
     machine.call(UPGRADE, arguments, DRY_RUN_MOMENT)
-    return missing_field_error(machine.value) or outcome
+    return outcome

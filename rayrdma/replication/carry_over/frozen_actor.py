@@ -54,6 +54,7 @@ class FrozenActor:
     Args:
         label: the name of that version, with which replaced code is marked.
         withholds_state: whether a copy's instance is left empty, for ``migrate``.
+        by_name: whether the members of all Enums are matched by name.
     Attributes:
         frames: the live coroutines and generators that run the user's code, each with that code.
         closures, functions: the user's nested and named functions that the state or a frame holds.
@@ -61,7 +62,10 @@ class FrozenActor:
         classes: the classes that no module exports, as `load_with_classes` takes them.
     """
 
-    def __init__(self, value: Any, loop: ReplicatedLoop, old: ClassVersion, label: str, withholds_state: bool) -> None:
+    def __init__(
+        self, value: Any, loop: ReplicatedLoop, old: ClassVersion, label: str, withholds_state: bool, by_name: bool
+    ) -> None:
+        self.by_name = by_name
         self.old = old
         self.frames: dict[Any, CarriedCode] = {}
         self.closures: dict[CarriedCode, None] = {}
@@ -159,6 +163,7 @@ class _Writer(FramePickler, MethodWriter):
     def __init__(self, frozen: FrozenActor, loop: ReplicatedLoop, file: Any, protocol: int) -> None:
         super().__init__(frozen.old.cls, loop, file, protocol)
         self.classes = frozen.classes
+        self.by_name = frozen.by_name
         self._frozen = frozen
         self._definitions = _CarriedDefinitions(frozen)
         self._bases = {id(base): base.__name__ for base in frozen.old.cls.__mro__ if frozen.old.is_own_class(base)}

@@ -14,7 +14,7 @@ from rayrdma.model.errors import UsageError
 from rayrdma.replication.carry_over.class_version import ClassVersion
 from rayrdma.replication.carry_over.frozen_actor import Thawed
 from rayrdma.replication.serde.awaitables import LOOP_TYPES
-from rayrdma.replication.serde.conversion import check_migrated, keeps_positions, missing_field_of, refers_to
+from rayrdma.replication.serde.conversion import check_migrated, refers_to
 from rayrdma.replication.serde.decimal_settings import keep_settings, kept_settings
 from rayrdma.replication.serde.definitions import is_by_value
 from rayrdma.replication.serde.digest import MARSHAL_TYPES, decompose_part
@@ -48,32 +48,17 @@ def migrate_in_place(copy: Thawed, original: Any) -> None:
         )
 
 
-def find_misfit(originals: list[Any], copy: Thawed, old: ClassVersion, new: ClassVersion) -> str:
-    """Return why an instance does not fit its class in the new version, with the remedy, or an empty string."""
-    pairs = [*zip(originals, copy.parts, strict=True)]
-    for before, after in dict.fromkeys((type(original), type(part)) for original, part in pairs):
-        name = before.__name__
+def find_lost_class(originals: list[Any], copy: Thawed, old: ClassVersion, new: ClassVersion) -> str:
+    """Return which class with instances the new version no longer ships, with the remedy, or an empty string."""
+    for before, after in class_pairs(originals, copy):
         if before is after and before in old.classes and after not in new.classes and is_by_value(after):
-            return f"the new version lacks {name}, which has instances; keep it, and refer to it in a method"
-        if not keeps_positions(before, after):
-            return f"{name} is pickled without the names of its fields; keep its fields in their places"
-        if renamed := _renamed_field(before, after):
-            return (
-                f"{name} would lose the values of {renamed}; keep that field, and make any new name for it a property"
-            )
-    for original, part in pairs:
-        if isinstance(original, Enum) and getattr(type(part), str(original.name), part) is not part:
-            return f"{type(part).__name__}.{original.name} would become {part.name}; keep the values of its members"
-    return next(filter(None, map(missing_field_of, copy.parts)), "")
+            return f"the new version lacks {before.__name__}, which has instances; keep it, and refer to it in a method"
+    return ""
 
 
-def _renamed_field(before: type, after: type) -> str:
-    """Return a field that a dataclass loses while it gains one that old instances would read from the class."""
-    old = getattr(before, "__dataclass_fields__", {})
-    new = getattr(after, "__dataclass_fields__", {})
-    if hasattr(after, "__setstate__") or not any(hasattr(after, name) for name in new.keys() - old.keys()):
-        return ""
-    return next((name for name in old if name not in new), "")
+def class_pairs(originals: list[Any], copy: Thawed) -> list[tuple[type, type]]:
+    """Return the class of each original part, with that of its copy."""
+    return [*dict.fromkeys(zip(map(type, originals), map(type, copy.parts), strict=True))]
 
 
 def may_convert(copy: Thawed, version: ClassVersion) -> bool:

@@ -26,6 +26,8 @@ FORMAT_WITH_QUEUE_LIMIT = 7
 """The same release. The calls that are queued for ``max_concurrency`` have a limit of their own."""
 FORMAT_WITH_NAMED_CALLS_IN_TREES = 8
 """Release 0.6.0. A cancellation also reaches a call with a chosen id, if no other caller waits for it."""
+FORMAT_WITH_FITTING = 8
+"""Release 0.6.0. An upgrade matches all Enum members by name, fills in defaults, and frees an idle loop's permit."""
 
 KEY_SUFFIX = b"\1"
 """Ends each new key. Release 0.4.0 ignores the number, and would replay a key of 32 bytes under the rules of 0.3.0."""

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.blobs.pickles import join_pickle
+from rayrdma.replication.consensus.formats import FORMAT_WITH_FITTING
 from rayrdma.replication.consensus.interface import (
     CodeUnavailable,
     Moment,
@@ -35,6 +36,7 @@ from rayrdma.replication.coroutines.later_uses import (
 )
 from rayrdma.replication.coroutines.machine_bases import BaseLayer
 from rayrdma.replication.coroutines.resumption import OldChanges, check_same_changes, tasks_with_other_timers
+from rayrdma.replication.coroutines.rounds import permit_of_round
 from rayrdma.replication.coroutines.scheduler import Scheduler, new_loop
 from rayrdma.replication.coroutines.upgrade import CannotRunAgain, CarryOver, Conversion
 from rayrdma.replication.serde.awaitables import WithTasks
@@ -112,7 +114,8 @@ class UpgradeLayer(BaseLayer):
         copy.execution.new_blob = self.execution.new_blob
         loop = copy._prepare_loop(Image(record_frames(self.scheduler)))
         try:
-            conversion = Conversion(self.value, self.scheduler, options, load_old, load_new, loop)
+            fits = self.moment.format >= FORMAT_WITH_FITTING
+            conversion = Conversion(self.value, self.scheduler, options, load_old, load_new, loop, fits)
             check_sent_nothing(self)
             if trial:
                 conversion.check()
@@ -120,7 +123,10 @@ class UpgradeLayer(BaseLayer):
             copy.replace_state(conversion.value, Outbox(self.outbox.snapshot()))
             assert loop.tasks.keys() == self.scheduler.loop.tasks.keys(), "D4: an upgrade keeps every task"
             for task in conversion.restarted:
+                permit = permit_of_round(loop.tasks[task.number].coroutine) if fits else None
                 loop.tasks[task.number].restart()
+                if permit is not None:
+                    permit.release()
             yield copy
         finally:
             copy.close()

@@ -7,24 +7,29 @@ from __future__ import annotations
 
 import dis
 import gc
-from asyncio import TaskGroup
+from asyncio import Lock, Semaphore, TaskGroup
 from collections import deque
 from collections.abc import Collection
-from itertools import pairwise
+from itertools import dropwhile, pairwise, takewhile
 from types import CellType, CodeType, CoroutineType
-from typing import Any
+from typing import Any, NamedTuple
 
 from rayrdma.replication.coroutines.frames.control_flow import reachable, successors_of
 from rayrdma.replication.coroutines.frames.pickler import live_frame
 from rayrdma.replication.coroutines.frames.set_order import variable_names
+from rayrdma.replication.serde.paths import attributes_of
 
 PAUSES = "sleep", "Event.wait", "Condition.wait"
+_IDLE_WAITS = *PAUSES, "Queue.get", "Semaphore.acquire", "Lock.acquire"
+_CALL_STEPS = "PRECALL", "CALL", "GET_AWAITABLE", "LOAD_CONST"
 _MAY_TAKE_A_JOB = "SEND", "FOR_ITER", "STORE_FAST", "STORE_DEREF"
 _ADDING_METHODS = "append", "appendleft", "extend", "insert", "add", "update", "setdefault"
 
 
 def is_between_rounds(coroutine: Any, kept: Collection[int]) -> bool:
     """Return whether a coroutine's outermost loop begins by waiting for a job, or begins or ends with this pause.
+
+    The loop may take a permit first, which the restart returns (see `permit_of_round`).
 
     Args:
         kept: the ids of the task's own arguments and of the actor's attributes, which a restart keeps.
@@ -34,19 +39,78 @@ def is_between_rounds(coroutine: Any, kept: Collection[int]) -> bool:
             return False  # a cancellation would reach those tasks
         if _may_hold_a_batch(coroutine, kept):
             return False
-        steps = [*dis.get_instructions(coroutine.cr_code)]
-        sends = [index for index, step in enumerate(steps) if step.opname == "SEND"]
-        offset = coroutine.cr_frame.f_lasti  # type: ignore[union-attr]
-        send = max(index for index in sends if steps[index].offset <= offset)
-        # An await jumps back to its own SEND, so only the instruction before that shows whether it starts again.
-        later = reachable(successors_of(coroutine.cr_code, steps), send - 1)
-        if send - 1 in later:
+        if (wait := _wait_in_loop(coroutine)) is not None:
             awaited = _asyncio_function(coroutine.cr_await)
-            if not any(index < send and steps[index].opname.startswith(_MAY_TAKE_A_JOB) for index in later):
-                return awaited in (*PAUSES, "Queue.get")
-            return awaited in PAUSES and _leads_straight_to(steps[min(later)].offset, steps[send:])
+            if not wait.earlier or _permit_before(coroutine, wait) is not None:
+                return awaited in _IDLE_WAITS
+            return awaited in PAUSES and _leads_straight_to(wait.steps[wait.first].offset, wait.steps[wait.send :])
         coroutine = coroutine.cr_await
     return False
+
+
+def permit_of_round(coroutine: Any) -> Semaphore | Lock | None:
+    """Return what a coroutine's outermost loop has acquired by hand just before it waits for a job, if anything."""
+    while type(coroutine) is CoroutineType and coroutine.cr_suspended:
+        if (wait := _wait_in_loop(coroutine)) is not None:
+            return _permit_before(coroutine, wait)
+        coroutine = coroutine.cr_await
+    return None
+
+
+class _Wait(NamedTuple):
+    """Where a coroutine waits in a loop, as indexes into its ``steps``.
+
+    Attributes:
+        send, first: the wait, and the loop's first instruction.
+        earlier: the instructions between those two that may have taken a job.
+    """
+
+    steps: list[dis.Instruction]
+    send: int
+    first: int
+    earlier: list[int]
+
+
+def _wait_in_loop(coroutine: Any) -> _Wait | None:
+    steps = [*dis.get_instructions(coroutine.cr_code)]
+    sends = [index for index, step in enumerate(steps) if step.opname == "SEND"]
+    send = max(index for index in sends if steps[index].offset <= coroutine.cr_frame.f_lasti)
+    # An await jumps back to its own SEND, so only the instruction before that shows whether it starts again.
+    later = reachable(successors_of(coroutine.cr_code, steps), send - 1)
+    if send - 1 not in later:
+        return None
+    earlier = [index for index in later if index < send and steps[index].opname.startswith(_MAY_TAKE_A_JOB)]
+    return _Wait(steps, send, min(later), earlier)
+
+
+def _permit_before(coroutine: Any, wait: _Wait) -> Semaphore | Lock | None:
+    """Return ``x`` if the round has only run ``await x.acquire()``, and a cancellation would not release it."""
+    steps = wait.steps
+    if len(wait.earlier) != 1 or _asyncio_function(coroutine.cr_await) not in _IDLE_WAITS:
+        return None
+    (acquired,) = wait.earlier
+    path = [*dropwhile(lambda step: step.opname in _CALL_STEPS, reversed(steps[:acquired]))]
+    names = [step.argval for step in takewhile(lambda step: step.opname in ("LOAD_ATTR", "LOAD_METHOD"), path)]
+    if names[:1] != ["acquire"] or not path[len(names)].opname.startswith(("LOAD_FAST", "LOAD_DEREF")):
+        return None
+    # A branch may have skipped the acquisition, and a handler may release the permit itself.
+    branches = any("_IF_" in step.opname for step in steps[acquired : wait.send])
+    start, end = path[len(names)].offset, steps[wait.send].offset
+    skips = any("JUMP" in step.opname and start < step.argval <= end for step in path)
+    releases = any(step.argval == "release" for step in steps[acquired : wait.send])
+    if branches or skips or releases or _handler_at(coroutine, start) != _handler_at(coroutine, end):
+        return None
+    variables = dict(zip(variable_names(coroutine.cr_code), live_frame(coroutine).slots, strict=False))
+    value = variables.get(path[len(names)].argval)
+    value = next(iter(gc.get_referents(value)), None) if type(value) is CellType else value
+    for name in reversed(names[1:]):
+        value = attributes_of(value).get(name)
+    return value if isinstance(value, Semaphore | Lock) else None
+
+
+def _handler_at(coroutine: Any, offset: int) -> int | None:
+    entries = dis.Bytecode(coroutine.cr_code).exception_entries  # type: ignore[attr-defined]
+    return next((entry.target for entry in entries if entry.start <= offset < entry.end), None)
 
 
 def _may_hold_a_batch(coroutine: Any, kept: Collection[int]) -> bool:

@@ -21,7 +21,13 @@ from typing import Any, NamedTuple
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.carry_over.class_version import ClassVersion
 from rayrdma.replication.carry_over.frozen_actor import FrozenActor
-from rayrdma.replication.carry_over.migration import changed_attribute, find_misfit, may_convert, migrate_in_place
+from rayrdma.replication.carry_over.migration import (
+    changed_attribute,
+    class_pairs,
+    find_lost_class,
+    may_convert,
+    migrate_in_place,
+)
 from rayrdma.replication.carry_over.older_code import frames_in
 from rayrdma.replication.carry_over.requirements import Requirements
 from rayrdma.replication.carry_over.successors import Removed
@@ -33,7 +39,9 @@ from rayrdma.replication.coroutines.frames import layout
 from rayrdma.replication.coroutines.frames.capture import find_obstacles
 from rayrdma.replication.coroutines.rounds import is_between_rounds
 from rayrdma.replication.coroutines.scheduler import Scheduler
+from rayrdma.replication.serde.awaitables import loading_into
 from rayrdma.replication.serde.conversion import uses_migrate
+from rayrdma.replication.serde.fitting import ClassChanges
 from rayrdma.replication.serde.linked import fill_links
 
 
@@ -67,6 +75,7 @@ class Conversion:
     Args:
         load_old, load_new: switch this process to a version, and return its class.
         loop: receives the copy's tasks.
+        fits: as in `SerializedInstance`.
     Attributes:
         value: the copy's instance.
         restarted: the live tasks whose copies must be restarted.
@@ -82,7 +91,9 @@ class Conversion:
         load_old: Callable[[], type],
         load_new: Callable[[], type],
         loop: ReplicatedLoop,
+        fits: bool,
     ) -> None:
+        self._fits = fits
         self._live = value
         self._scheduler = scheduler
         self._options = options
@@ -101,6 +112,10 @@ class Conversion:
         if self._copy.withheld:
             migrate_in_place(self._copy, value)
         self.value = self._copy.value
+        changes = ClassChanges(class_pairs(self._frozen.parts, self._copy) if fits else ())
+        self._misfit = changes.find_misfit(self._copy.parts, bool(self._copy.withheld))
+        with loading_into(loop):
+            changes.fill(self._copy.parts)
         self._waiting_code = {*self._frozen.frames.values()}
         self.restarted = [*filter(self._is_restarted, scheduler.loop.tasks.values())]
 
@@ -132,7 +147,7 @@ class Conversion:
         self._load_old()
         loop = self._scheduler.loop
         try:
-            return FrozenActor(value, loop, ClassVersion(type(value)), self._options.replaces, migrates)
+            return FrozenActor(value, loop, ClassVersion(type(value)), self._options.replaces, migrates, self._fits)
         except Exception:
             for number, obstacle in find_obstacles(value, loop).items():
                 name = self._scheduler.name(loop.tasks[number])
@@ -164,7 +179,7 @@ class Conversion:
         return {*map(id, arguments), *map(id, getattr(self._live, "__dict__", {}).values())}
 
     def _find_changed_state(self) -> str:
-        if misfit := find_misfit(self._frozen.parts, self._copy, self._frozen.old, self._new):
+        if misfit := find_lost_class(self._frozen.parts, self._copy, self._frozen.old, self._new) or self._misfit:
             return misfit
         if not may_convert(self._copy, self._new):
             return ""

@@ -7,11 +7,15 @@ such as enums and dataclasses, get the new versions of their classes too.
 from __future__ import annotations
 
 import pickle
+import sys
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import fields, is_dataclass
+from enum import Enum
 from functools import partial
 from inspect import getattr_static, getclosurevars
+from io import BytesIO
 from types import FunctionType, MethodType
 from typing import Any
 from weakref import WeakSet
@@ -19,16 +23,20 @@ from weakref import WeakSet
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.coroutines.event_loop.origins import name_of
 from rayrdma.replication.serde.definitions import is_importable
+from rayrdma.replication.serde.digest import HEAP_TYPE_FLAG
 from rayrdma.replication.serde.finalizers import disarm
+from rayrdma.replication.serde.fitting import ClassChanges, find_dropped, keeps_positions
+from rayrdma.replication.serde.paths import attributes_of
 from rayrdma.replication.serde.pickling import CloudPickler
 from rayrdma.replication.serde.script_classes import (
+    MissingMember,
     find_member,
     find_upgraded_member,
     has_stable_id,
-    positional_fields,
+    reduce_by_name,
     successor_of,
 )
-from rayrdma.replication.serde.state import state_pieces
+from rayrdma.replication.serde.state import PICKLED_TYPES, state_pieces
 
 
 class SerializedInstance:
@@ -39,33 +47,87 @@ class SerializedInstance:
         kind: the new version of the class. If it has a class method ``migrate``, that gets the old state, as
             ``__getstate__`` returns it, and must return the new instance. Otherwise the instance is simply unpickled.
         wrap: adds the tasks of an actor with an event loop to its state. Bound methods are then converted too.
+        fits: whether to match all Enum members by name and to fill in defaults, as releases up to 0.5.0 did not.
+        migrates: the result of `uses_migrate`, if it is known.
     Attributes:
+        misfit: after `rebuild`, why an instance does not fit its new class, with the remedy; empty if all do.
         keeps_old_instance: after `rebuild`, whether the result of ``migrate`` or a task may refer to a copy of the
             instance that ``migrate`` replaces. Writes through such a reference would be lost.
     """
 
-    def __init__(self, value: Any, kind: type, wrap: Callable[[Any], Any] | None = None) -> None:
+    def __init__(
+        self,
+        value: Any,
+        kind: type,
+        wrap: Callable[[Any], Any] | None = None,
+        fits: bool = True,
+        migrates: bool | None = None,
+    ) -> None:
         self._new_class = kind
-        self._migrates = uses_migrate(value, kind)
+        self._migrates = uses_migrate(value, kind) if migrates is None else migrates
+        self._fits = fits
+        self._old_attributes = {*attributes_of(value)}
+        self.misfit = ""
         self._classes = [type(value)]
         state = value.__getstate__() or {} if self._migrates else value
         stored = state if wrap is None else wrap(state)
         self.keeps_old_instance = self._migrates and refers_to(stored, value)
         # A task always keeps its reference. Without tasks, migrate may replace it, which `rebuild` checks on the copy.
         self._has_old_instance = self.keeps_old_instance and wrap is None
-        writer = partial(_Writer if wrap is None else MethodWriter, classes=self._classes)
-        self._pickle = b"".join(state_pieces((stored, value) if self._has_old_instance else stored, writer))
+        writer = partial(_Writer if wrap is None else MethodWriter, classes=self._classes, by_name=fits)
+        types = {type(value)}
+        token = PICKLED_TYPES.set(types)
+        try:
+            self._pickle = b"".join(state_pieces((stored, value) if self._has_old_instance else stored, writer))
+        finally:
+            PICKLED_TYPES.reset(token)
+            PICKLED_TYPES.get(set()).update(types)
+        own = (each for each in types if fits and (each is type(value) or _may_change(each)))
+        self._old_types = sorted(own, key=lambda each: (str(each.__module__), each.__qualname__))
+        self._pickled_types = [b"".join(state_pieces([each], writer)) for each in self._old_types]
 
     def rebuild(self) -> Any:
         """Return an instance of the new class version. Call this after that version's modules have been loaded."""
-        value = load_with_classes(self._pickle, self._new_class, self._classes[1:])
+        parts: list[Any] = []
+        value = load_with_classes(self._pickle, self._new_class, self._classes[1:], parts)
         value, old = value if self._has_old_instance else (value, None)
         if self._migrates:
             value = self._new_class.migrate(value)  # type: ignore[attr-defined]
         if self._has_old_instance:
             self.keeps_old_instance = value is not old and refers_to(value, old)
         check_migrated(value, self._new_class)
+        if self._fits:
+            self._fit(value, parts)
         return value
+
+    def _fit(self, value: Any, parts: list[Any]) -> None:
+        """Fill in the defaults that the loaded parts lack. This follows ``migrate``, which may compute other values."""
+        changes = ClassChanges(self._class_pairs())
+        if self._migrates:
+            self.misfit = find_dropped(value, self._old_attributes)
+        if not changes.by_class:
+            return
+        kept = parts
+        if self._migrates:  # it may have dropped some instances, and copied others
+            kept = []
+            state_pieces(value, partial(_Finder, lambda part: type(part) in changes.by_class, kept, type(value)))
+        self.misfit = self.misfit or changes.find_misfit(kept, self._migrates)
+        changes.fill([*kept, *parts] if self._migrates else parts)
+
+    def _class_pairs(self) -> Iterator[tuple[type, type]]:
+        for old, pickled in zip(self._old_types, self._pickled_types, strict=True):
+            # The state has loaded, so a class that is missing has only served to pickle something else.
+            with suppress(UsageError):
+                yield old, load_with_classes(pickled, self._new_class, self._classes[1:])[0]
+
+
+def _may_change(kind: type) -> bool:
+    """Return whether a class may be shipped with an actor. An installed package is if it defines the actor's class."""
+    package = str(kind.__module__).partition(".")[0]
+    is_fixed = package == "rayrdma" or package in sys.stdlib_module_names
+    return (
+        bool(kind.__flags__ & HEAP_TYPE_FLAG) and not issubclass(kind, type) and not (is_fixed and is_importable(kind))
+    )
 
 
 def uses_migrate(value: Any, kind: type) -> bool:
@@ -96,21 +158,43 @@ def with_classes_of(kind: type, value: Any) -> Any:
     return load_with_classes(data, kind, classes[1:])
 
 
-def load_with_classes(data: bytes, kind: type, others: list[type]) -> Any:
+def load_with_classes(data: bytes, kind: type, others: list[type], parts: list[Any] | None = None) -> Any:
     """Load a pickle that a `_Writer` wrote, substituting classes.
 
     Args:
         kind: the actor's class, which replaces the class with index 0.
         others: the writer's other classes. Each is replaced by the class of the same name that the methods of ``kind``
             refer to.
+        parts: receives the loaded objects, in the order of the pickle.
+    Raises:
+        UsageError: the pickle names a class, a function or an Enum member that the loaded version lacks.
     """
     named = dict(_referenced_names(kind))
     successors = [(successor_of(each, kind), each) for each in others]
     token = _CLASSES.set([kind, *(_counterpart(named, old) if new is None else new for new, old in successors)])
     try:
-        return pickle.loads(data)
+        value = (reader := _Reader(BytesIO(data))).load()
+    except MissingMember as error:
+        raise UsageError(
+            f"nothing was upgraded, because the new version lacks {error.member}, which the state holds; keep that "
+            "member, or make it an alias of the one that replaces it"
+        ) from None
     finally:
         _CLASSES.reset(token)
+    if parts is not None:
+        parts += reader.memo.copy().values()
+    return value
+
+
+class _Reader(pickle.Unpickler):
+    def find_class(self, module: str, name: str) -> Any:
+        try:
+            return super().find_class(module, name)
+        except (ModuleNotFoundError, AttributeError) as error:
+            raise UsageError(
+                f"nothing was upgraded, because the new version lacks {module}.{name}, which the state holds "
+                f"({error}); keep that name in that module for this upgrade, if only as an import of its successor"
+            ) from None
 
 
 def set_migrates(kind: type, migrates: bool) -> None:
@@ -123,10 +207,15 @@ _CLASSES: ContextVar[list[type]] = ContextVar("the new version's non-importable 
 
 
 class _Writer(CloudPickler):
-    """A pickler that writes non-importable classes as indexes into ``classes``. Index 0 is the actor's class."""
+    """A pickler that writes non-importable classes as indexes into ``classes``. Index 0 is the actor's class.
 
-    def __init__(self, file: Any, protocol: int, classes: list[type] | None = None) -> None:
+    Attributes:
+        by_name: whether the members of all Enums are written by name. Otherwise only those of a script's are.
+    """
+
+    def __init__(self, file: Any, protocol: int, classes: list[type] | None = None, by_name: bool = False) -> None:
         super().__init__(file, protocol)
+        self.by_name = by_name
         self.classes = classes or []
 
     @property
@@ -135,6 +224,8 @@ class _Writer(CloudPickler):
         return self.classes[0]
 
     def reducer_override(self, part: Any) -> Any:
+        if self.by_name and issubclass(type(part), Enum) and _may_change(type(part)):
+            return reduce_by_name(part)
         if not isinstance(part, type) or (part is not self.classes[0] and is_importable(part)):
             reduced = super().reducer_override(part)
             if type(reduced) is tuple and reduced[0] is find_member:
@@ -156,14 +247,16 @@ class MethodWriter(_Writer):
 
 
 class _Finder(MethodWriter):
-    """A pickler that only records whether it has reached ``wanted``."""
+    """A pickler that only collects the parts that are wanted."""
 
-    def __init__(self, wanted: Any, found: list[Any], file: Any, protocol: int) -> None:
-        self._wanted, self._found = wanted, found
-        super().__init__(file, protocol, [type(wanted)])
+    def __init__(
+        self, is_wanted: Callable[[Any], bool], found: list[Any], kind: type, file: Any, protocol: int
+    ) -> None:
+        self._is_wanted, self._found = is_wanted, found
+        super().__init__(file, protocol, [kind])
 
     def reducer_override(self, part: Any) -> Any:
-        if part is self._wanted:
+        if self._is_wanted(part):
             self._found.append(part)
         return super().reducer_override(part)
 
@@ -171,7 +264,7 @@ class _Finder(MethodWriter):
 def refers_to(value: Any, wanted: Any) -> bool:
     """Return whether a value contains an instance, for example in a bound method or a closure."""
     found: list[Any] = []
-    state_pieces(value, partial(_Finder, wanted, found))
+    state_pieces(value, partial(_Finder, lambda part: part is wanted, found, type(wanted)))
     return bool(found)
 
 
@@ -200,26 +293,22 @@ def _counterpart(named: dict[str, Any], kind: type) -> type:
     # Upgrades that a release has stored must replay as they ran, and their classes have random ids.
     if has_stable_id(found) and not keeps_positions(kind, found):
         raise UsageError(
-            f"{kind.__name__} is pickled without the names of its fields, so its instances do not fit the new "
-            "version; keep its fields, or give the new class another name and convert the instances in migrate"
+            f"nothing was upgraded, because {kind.__name__} is pickled without the names of its fields, so its "
+            "instances do not fit the new version; keep its fields, "
+            "or give the new class another name and convert the instances in migrate"
         )
     return found
 
 
-def keeps_positions(old: type, new: type) -> bool:
-    """Return whether each value that is pickled by position reaches the same field, or one that has been renamed."""
-    old_fields = positional_fields(old)
-    new_fields = positional_fields(new)
-    if not new_fields:  # such a class may convert the old state in its own __setstate__
-        return True
-    required = len(new_fields) - len(getattr(new, "_field_defaults", ()))
-    if not required <= len(old_fields) <= len(new_fields):
-        return False
-    return all(old_fields.index(name) == position for position, name in enumerate(new_fields) if name in old_fields)
+def members_in(value: Any) -> list[Enum]:
+    """Return the Enum members in a value, in the order of its pickle."""
+    found: list[Any] = []
+    state_pieces(value, partial(_Finder, lambda part: issubclass(type(part), Enum), found, _Finder))
+    return found
 
 
 def missing_field_error(value: Any) -> str:
-    """Return an error message from `missing_field_of` for any part of a value, or an empty string."""
+    """Return which field a part of a pending message lacks, or an empty string. Only the state gets defaults."""
     found = [""]
     state_pieces(value, partial(_MissingFieldFinder, found))
     return found[-1]
@@ -238,12 +327,12 @@ class _MissingFieldFinder(CloudPickler):
     def reducer_override(self, part: Any) -> Any:
         if isinstance(part, type | FunctionType):  # skip classes and functions, which may not be importable
             return len, ("",)
-        if missing := missing_field_of(part):
+        if missing := _missing_field_of(part):
             self.found.append(missing)
         return super().reducer_override(part)
 
 
-def missing_field_of(part: Any) -> str:
+def _missing_field_of(part: Any) -> str:
     """Return an error message if an instance of a dataclass or a pydantic model lacks a field, or an empty string."""
     kind = type(part)
     if is_dataclass(kind):

@@ -23,6 +23,8 @@ from rayrdma.replication.blobs.blob import NewBlob
 from rayrdma.replication.blobs.pickles import PickleFile, Unpickler
 from rayrdma.replication.serde.arrow import is_arrow_array, reduce_arrow_array
 from rayrdma.replication.serde.context_variables import reduce_variable
+from rayrdma.replication.serde.definitions import is_importable
+from rayrdma.replication.serde.enum_members import reduce_module_member
 from rayrdma.replication.serde.global_generators import METHOD_TYPES, reduce_generator_function
 from rayrdma.replication.serde.registered import has_serializer, reduce_sent
 from rayrdma.replication.serde.script_classes import assign_id, reduce_member
@@ -85,6 +87,8 @@ class Pickler(pickle.Pickler):
             return reduced
         if type(part) in METHOD_TYPES:
             return reduce_generator_function(part)
+        if issubclass(type(part), Enum):
+            return reduce_module_member(part)
         return _reduce_exception(part) if isinstance(part, BaseException) else NotImplemented
 
 
@@ -110,7 +114,7 @@ class CloudPickler(cloudpickle.CloudPickler):  # type: ignore[misc]
         if type(part) in METHOD_TYPES:
             return reduce_generator_function(part)
         if issubclass(type(part), Enum):
-            return reduce_member(part)
+            return reduce_module_member(part) if is_importable(type(part)) else reduce_member(part)
         if issubclass(type(part), type):
             assign_id(part)
         return _reduce_exception(part) if isinstance(part, BaseException) else super().reducer_override(part)

@@ -40,7 +40,9 @@ Table: TypeAlias = dict[str, list[type]]
 
 
 class MissingMember(AttributeError):
-    """A value has an Enum member that the receiver's version of the script lacks. The message has the remedy."""
+    """A value has an Enum member that the receiver's version of the class lacks. The message has the remedy."""
+
+    member = ""
 
 
 def is_of_script(cls: type) -> bool:
@@ -68,6 +70,12 @@ def reduce_member(member: Enum) -> Any:
     assign_id(cls)
     if not has_stable_id(cls):  # upgrades that a release has stored must replay as they ran
         return NotImplemented
+    return reduce_by_name(member)
+
+
+def reduce_by_name(member: Enum) -> Any:
+    """Reduce a member of any Enum to its name, and a combination of flags to theirs."""
+    cls = type(member)
     if member._name_ in cls.__members__:
         return find_member, (cls, member._name_, member._value_, _member_names(cls))
     if isinstance(member, Flag) and (flags := [*member]) and reduce(or_, flags) == member:
@@ -96,14 +104,16 @@ def find_member(cls: type[Enum], name: str, value: Any, senders_names: tuple[str
         for member in cls.__members__.values():
             if member._value_ == value and member._name_ not in senders_names:
                 return member
-    raise MissingMember(
+    error = MissingMember(
         f"the receiver's {cls.__name__} has no member {name}; upgrade the actor if that member is new, or keep it, "
         "if necessary as an alias"
     )
+    error.member = f"{cls.__name__}.{name}"
+    raise error
 
 
 def find_upgraded_member(cls: type[Enum], name: str, old_values: dict[str, Any]) -> Enum:
-    """Do what `find_member` does, for an upgrade, which also follows a renamed member by its number."""
+    """Do what `find_member` does, for an upgrade up to 0.5.0, which also followed a renamed member by its number."""
     members = _members_with_aliases(cls)
     value = old_values[name]
     if name not in members and isinstance(value, int):

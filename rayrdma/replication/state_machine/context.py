@@ -15,6 +15,7 @@ from typing import Any, Protocol
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.formats import FORMAT_WITH_CALLS, FORMAT_WITH_OUTCOMES, FORMAT_WITH_STEPS
 from rayrdma.replication.consensus.interface import READ_MOMENT, Moment
+from rayrdma.replication.serde.enum_members import RUNNING_METHOD
 from rayrdma.replication.state_machine.execution import Execution
 from rayrdma.replication.state_machine.outbox import MAX_PENDING_MESSAGES, Outbox
 from rayrdma.replication.state_machine.outbox_records import Outgoing
@@ -47,7 +48,7 @@ class MethodContext(Protocol):
         """Call another actor of the same pool, given its full name and actor id, and return the packed result."""
 
 
-_CONTEXT: ContextVar[MethodContext] = ContextVar("the context of the running replicated method")
+_CONTEXT: ContextVar[MethodContext] = RUNNING_METHOD
 """The context of the replicated method that this thread is running. Unset outside of such a method."""
 _SYSTEM_RANDOM = Random()
 

@@ -6,6 +6,7 @@ import inspect
 import pickle
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from enum import Enum
 from typing import Any
 
 from msgspec.structs import replace
@@ -14,7 +15,7 @@ from rayrdma.model.errors import UsageError
 from rayrdma.replication.blobs.pickles import without_buffers
 from rayrdma.replication.serde.array_arguments import ARGUMENT_REDUCERS
 from rayrdma.replication.serde.calls import Raised, may_import
-from rayrdma.replication.serde.conversion import missing_field_error, with_classes_of
+from rayrdma.replication.serde.conversion import members_in, missing_field_error, with_classes_of
 from rayrdma.replication.serde.values import dump, load
 from rayrdma.replication.state_machine.context import current_context
 from rayrdma.replication.state_machine.outbox import Outbox
@@ -43,8 +44,10 @@ def check_pending_messages(
     use_new()
     upgraded: Any = current_context()
     upgraded.check_results(use_new, use_old)
-    for receiver, message in _distinct_pending_calls(outbox):
-        if not (reason := _incompatibility(receiver, message, value)):
+    calls = [*_distinct_pending_calls(outbox)]
+    changed = _changed_members([message for _, message in calls], use_new, use_old)
+    for receiver, message in calls:
+        if not (reason := _incompatibility(receiver, message, value) or changed.get(message)):
             continue
         use_old()
         was_loadable = _is_loadable(message)
@@ -62,6 +65,31 @@ def _distinct_pending_calls(outbox: Outbox) -> Iterator[tuple[Receiver, Message]
     """Return the distinct pending calls that the sender loads itself: those to itself, Ray tasks and Ray actors."""
     calls = ((receiver, replace(message, number=0, then=None)) for receiver, message in outbox.pending_calls())
     return iter(dict.fromkeys(call for call in calls if call[0] == ITSELF or call[0].plain))
+
+
+def _changed_members(
+    messages: list[Message], use_new: Callable[[], object], use_old: Callable[[], object]
+) -> dict[Message, str]:
+    """Return the messages in which an Enum member that was pickled by value would become another, with the reasons."""
+    after = {message: members for message in messages if (members := _members_of(message))}
+    if not after:
+        return {}
+    use_old()
+    before = {message: _members_of(message) for message in after}
+    use_new()
+    return {
+        message: f"its {type(old).__name__}.{old.name} would become {new.name}"
+        for message, members in after.items()
+        for old, new in zip(before[message], members, strict=False)
+        if old.name != new.name and type(new).__members__.get(old.name) is not new
+    }
+
+
+def _members_of(message: Message) -> list[Enum]:
+    if may_import(message.arguments) or may_import(message.answer):
+        with suppress(Exception):  # `_incompatibility` reports that
+            return members_in(_load_call_arguments(message))
+    return []
 
 
 def _incompatibility(receiver: Receiver, message: Message, value: Any) -> str:

@@ -6,9 +6,10 @@ from collections.abc import Callable
 from typing import Any, TypeAlias
 
 from rayrdma.model.errors import UsageError
+from rayrdma.replication.consensus.formats import FORMAT_WITH_FITTING
 from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.serde.awaitables import loading_into
-from rayrdma.replication.serde.conversion import SerializedInstance
+from rayrdma.replication.serde.conversion import SerializedInstance, uses_migrate
 from rayrdma.replication.serde.decimal_settings import keep_settings, kept_settings
 from rayrdma.replication.serde.values import check_copyable
 from rayrdma.replication.state_machine.context import MethodContext
@@ -52,8 +53,11 @@ def convert_state(
     """
     try:
         new_class = load(new)
+        fits = actor.moment.format >= FORMAT_WITH_FITTING
+        # Ask now. If only a data file differs, both versions are one class, and loading the old one changes the answer.
+        migrates = uses_migrate(actor.value, new_class) if fits else None
         load(old)  # serializing the old state runs the old version's code, such as __getstate__
-        old_state = SerializedInstance(actor.value, new_class, wrap)
+        old_state = SerializedInstance(actor.value, new_class, wrap, fits, migrates)
         load(new)
         with loading_into(loop or ReplicatedLoop()):
             value = old_state.rebuild()
@@ -62,6 +66,8 @@ def convert_state(
                 "nothing was upgraded, because an attribute, a task or a callback refers to the instance that migrate "
                 "replaces; convert the state in __setstate__ instead"
             )
+        if dry_run and old_state.misfit:
+            raise UsageError(f"nothing was upgraded, because {old_state.misfit}")
         if kept_settings(value) is None:  # `migrate` returns a new instance
             keep_settings(value, kept_settings(actor.value))
         check_copyable(value)

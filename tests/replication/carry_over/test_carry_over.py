@@ -229,7 +229,10 @@ SET_STATE = "def __setstate__(self, state): |  vars(self).update(state) |  "
         (("rate=10", "rate"), "the new tax does not fit .*missing a required argument: 'rate'"),
         (("amount, rate=10", "rate=10, amount=0"), "the parameter amount has moved"),
         (("def book", "async def book"), "it has become async"),
-        (("    amount: int", "    amount: int\n    tags: list"), r"Order\.tags is a new field"),
+        (
+            ("    amount: int", "    amount: int\n    tags: list"),
+            r"Order\.tags is new, and existing",
+        ),
         (migration("new.money = new.money * 1.0"), r"changes or replaces Shop\.money, .*; keep that value"),
         (migration("new.log[0] = 'started'"), r"Shop\.log"),
         (migration("new.orders = dict(new.orders)"), r"Shop\.orders"),
@@ -456,3 +459,49 @@ def test_another_keyword_is_an_edit(deploy):
     actor, _ = running(deploy, "await self.wait() |  return dict(days=1)")
     with pytest.raises(rayrdma.UsageError, match=r"it edits Shop\.run"):
         actor.upgrade(("days=", "hours="))
+
+
+DISPATCHER = """
+import asyncio
+
+class Shop:
+    def __init__(self):
+        self.queue, self.slots, self.started = asyncio.Queue(), asyncio.Semaphore(2), []
+
+    def begin(self):
+        self.task = asyncio.create_task(self.dispatch())
+
+    def submit(self, job):
+        self.queue.put_nowait(job)
+
+    def finish(self):
+        self.slots.release()
+
+    async def dispatch(self):
+        while True:
+            await self.slots.acquire()
+            self.started.append(("old", await self.queue.get()))
+"""
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("between_rounds", [True, False])
+@pytest.mark.parametrize("running", [1, 2])
+def test_an_idle_loop_returns_its_permit_when_it_is_restarted(deploy, running, between_rounds):
+    actor = deploy(DISPATCHER)
+    actor.call("begin")
+    for job in range(running):
+        actor.call("submit", job)
+    actor.upgrade(EDIT, restart=["dispatch"], between_rounds=between_rounds)
+    actor.call("finish")
+    for job in range(running, 5):
+        actor.call("submit", job)
+    assert actor.value.started == [("old" if job < running else "new", job) for job in range(3)]
+
+
+@pytest.mark.parametrize("deploy", ["module"], indirect=True)
+def test_a_loop_that_may_have_skipped_its_permit_is_not_between_rounds(deploy):
+    actor = deploy(DISPATCHER.replace("await self.slots", "if self.started: await self.slots"))
+    actor.call("begin")
+    with pytest.raises(MidRound):
+        actor.upgrade(EDIT, restart=["dispatch"], between_rounds=True)

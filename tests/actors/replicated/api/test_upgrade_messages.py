@@ -55,6 +55,7 @@ CHANGES = {
     "module": ("kinds", "models"),
     "class": ("Note", "Letter"),
     "member": ('FAX = "fax"', 'FAX = "telefax"'),
+    "value": ('MAIL = "mail"\n    FAX = "fax"', 'MAIL = "fax"\n    FAX = "mail"'),
     "field": ("    way: Way\n", "    way: Way\n    tags: list = dataclasses.field(default_factory=list)\n"),
     "signature": ("self, note", "self, tone, note"),
     "method": ("def (remind|got)", r"def new_\1"),
@@ -63,6 +64,7 @@ REASONS = {
     "module": "No module named 'kinds'",
     "class": "attribute 'Note'",
     "member": "'fax' is not a valid Way",
+    "value": "its Way.FAX would become MAIL",
     "field": "Note.tags is a new field",
     "signature": "do not fit the new signature",
     "method": "no such method",
@@ -84,6 +86,9 @@ from tests.actors.replicated.api.test_upgrade_messages import CHANGES, KINDS, SH
 from tests.replication import pool_members
 
 as_script = sys.argv[1] == "script"
+if sys.argv[1] == "released":  # its messages hold a module's members by value
+    from rayrdma.replication.serde import enum_members
+    enum_members.FORMAT_WITH_NAMES = 1000
 
 def deployed(name, old="$^", new=""):
     kinds, shop = (re.sub(old, new, text) for text in (KINDS, SHOP))
@@ -130,7 +135,7 @@ for name, code in codes.items():
 
 
 @pytest.mark.sampled
-@pytest.mark.parametrize("source", ["modules", "script"])
+@pytest.mark.parametrize("source", ["modules", "script", "released"])
 def test_an_upgrade_is_refused_or_the_message_works(tmp_path, source):
     (tmp_path / "program.py").write_text(PROGRAM)
     environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[4])}
@@ -142,7 +147,7 @@ def test_an_upgrade_is_refused_or_the_message_works(tmp_path, source):
             assert (refusal, len(delivered)) == (None, 1), (name, way)
             continue
         assert delivered == [True], (name, way, refusal)
-        if name == "compatible" or (source, name) == ("script", "member"):  # a script's members match by name
+        if name == "compatible" or (name in ("member", "value") and source != "released"):
             assert refusal is None
         else:
             assert REASONS[name] in str(refusal), (name, way)

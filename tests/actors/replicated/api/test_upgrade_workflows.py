@@ -145,7 +145,7 @@ def test_a_new_field_of_a_pydantic_model_needs_a_value_and_the_remedy_works(worl
     def version(has_field, has_hook):
         class Order(pydantic.BaseModel):
             if has_field:
-                note: str = ""
+                note: str
             if has_hook:
 
                 def __setstate__(self, state):
@@ -164,7 +164,7 @@ def test_a_new_field_of_a_pydantic_model_needs_a_value_and_the_remedy_works(worl
     shop = rayrdma.replicated(version(False, False)).remote()
     waiting = shop.order.remote()
     time.sleep(3)
-    with pytest.raises(rayrdma.UsageError, match=r"Order\.note is a new field.*define Order\.__setstate__"):
+    with pytest.raises(rayrdma.UsageError, match=r"Order\.note is new.* in Order\.__setstate__"):
         shop.upgrade(version(True, False))
     shop.upgrade(version(True, True))
     shop.approve()

@@ -167,14 +167,10 @@ with SimulatedCluster() as cluster:
     assert box.holds_current_class()
 
     box.keep(Stage.OPEN)
-    run_cell(("OPEN = 2", "BEGUN = 2"))
-    box.upgrade(Box)
-    assert box.holds_current_class()
-    run_cell()
-    box.upgrade(Box)
-    run_cell(("OPEN = 2", "SHIPPED = 2; BEGUN = 3"))
-    with pytest.raises(Exception, match="Stage has no member OPEN; .* as an alias"):
-        box.upgrade(Box)
+    for members in "BEGUN = 2", "SHIPPED = 2; BEGUN = 3":
+        run_cell(("OPEN = 2", members))
+        with pytest.raises(rayrdma.UsageError, match="lacks Stage.OPEN, .* an alias"):
+            box.upgrade(Box)
     run_cell(("OPEN = 2", "BEGUN = 2; OPEN = 2"))
     box.upgrade(Box)
     assert box.holds_current_class()

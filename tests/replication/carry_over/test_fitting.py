@@ -1,0 +1,173 @@
+"""An upgrade keeps the meaning of Enum members and fields, and fills in defaults, whether or not a call waits."""
+
+import pytest
+
+import rayrdma
+from rayrdma.replication.consensus.formats import FORMAT_WITH_CANCEL_TREES
+from rayrdma.replication.consensus.interface import UPGRADE, Moment
+from rayrdma.replication.serde.calls import pack, unpack
+from rayrdma.replication.serde.state import dump_with_code
+from rayrdma.replication.serde.values import load
+
+pytestmark = pytest.mark.versions  # defaults are read from bytecode
+
+SHOP = """
+import asyncio, collections, dataclasses, enum, os, typing
+
+LIMIT = 7
+
+class Stage(enum.Enum):
+    NEW = enum.auto()
+    SHIPPED = enum.auto()
+
+class Extra(enum.Flag):
+    GIFT = enum.auto()
+    FAST = enum.auto()
+
+@dataclasses.dataclass
+class Order:
+    stage: Stage
+    # more fields
+
+@dataclasses.dataclass(slots=True, frozen=True)
+class Slotted:
+    size: int
+    # more slots
+
+class Pair(typing.NamedTuple):
+    left: int
+    right: int
+
+class Plain:
+    def __init__(self, name, kind="a"):
+        self.name = name
+        # more of Plain
+
+class Shop:
+    def __init__(self, size=3):
+        self.approved = asyncio.Event()
+        self.order, self.extras = Order(Stage.SHIPPED), Extra.GIFT | Extra.FAST
+        self.records = Slotted(1), Pair(1, 2), Plain("pen")
+        self.stock = {"pen": 1}
+        # more attributes
+
+    async def wait(self):
+        await self.approved.wait()
+    # more of Shop
+"""
+
+
+def more(what, text):
+    indent = " " * (8 if what in ("attributes", "of Plain") else 4)
+    return f"# more {what}", f"\n{indent}".join(text.split(" | "))
+
+
+def migration(statement):
+    return more(
+        "of Shop", f"@classmethod | def migrate(cls, old): |  new = cls.__new__(cls) |  {statement} |  return new"
+    )
+
+
+INSERTED_MEMBER = "    SHIPPED = ", "    CANCELLED = enum.auto()\n    SHIPPED = "
+
+
+@pytest.fixture(params=["idle", "waiting"])
+def shop(deploy, request):
+    actor = deploy(SHOP)
+    if request.param == "waiting":
+        actor.start("wait")
+    return actor
+
+
+@pytest.mark.sampled
+def test_a_release_that_adds_a_field_an_attribute_and_a_member_upgrades_at_the_first_try(shop):
+    shop.upgrade(
+        INSERTED_MEMBER,
+        ("    GIFT = ", "    COLD = enum.auto()\n    GIFT = "),
+        more("fields", "tags: list = dataclasses.field(default_factory=list) | note: str = 'none'"),
+        more("slots", "weight: int = 4"),
+        ('kind="a"', 'kind="a", colour="red"'),
+        more("of Plain", "self.colour = colour"),
+        more(
+            "attributes",
+            "self.seen = [] | self.groups = collections.defaultdict(list) | self.last = Stage.NEW | "
+            "self.recent = collections.deque([1, 2, 3], maxlen=LIMIT) | self.lock = asyncio.Lock() | "
+            "self.prices: dict = {'pen': -2 * LIMIT, 'ink': None}",
+        ),
+    )
+    value = shop.value
+    assert (value.order.stage.name, value.extras.name, value.last.name) == ("SHIPPED", "GIFT|FAST", "NEW")
+    assert (value.order.tags, vars(value.order)["note"], value.seen, value.groups["a"]) == ([], "none", [], [])
+    assert (value.records[0].weight, value.records[2].colour, value.recent.maxlen) == (4, "red", 7)
+    assert (value.lock.locked(), value.prices) == (False, {"pen": -14, "ink": None})
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize(
+    ("edits", "message"),
+    [
+        ([("SHIPPED", "CANCELLED")], r"lacks Stage\.SHIPPED, .* alias"),
+        ([more("fields", "tags: list")], r"Order\.tags is new"),
+        (
+            [more("fields", "late: bool = False | def __post_init__(self): |  if self.stage: self.late = True")],
+            "late is new",
+        ),
+        ([more("attributes", "self.pid = os.getpid()")], r"Shop\.pid is new"),
+        ([more("attributes", "self.size = size")], r"Shop\.size is new"),
+        ([more("attributes", "self.count = len(self.stock)")], r"Shop\.count is new"),
+        ([more("attributes", "self.mode = 1 if size else 2")], r"Shop\.mode is new"),
+        ([more("attributes", "self.mode = size or 2")], r"Shop\.mode is new"),
+        ([more("attributes", "if size: self.mode = 1")], r"Shop\.mode is new"),
+        ([more("attributes", "self.index = {} | self.index.update(self.stock)")], r"Shop\.index is new"),
+        ([more("attributes", "self.reset()"), more("of Shop", "def reset(self): self.n = 0")], r"Shop\.n is new"),
+        ([more("of Plain", "self.kind = kind")], r"Plain\.kind is new"),
+        ([("self.stock = ", "self.items = ")], "lose the values of stock if items is its new name"),
+        ([("stage: Stage", "phase: Stage = Stage.NEW")], "lose the values of stage"),
+        ([("left: int\n    right: int", "right: int\n    left: int")], "Pair is pickled without the names"),
+        ([migration("vars(new).update(old); del new.stock")], r"does not set stock|replaces Shop\.stock"),
+    ],
+)
+def test_an_upgrade_that_would_lose_a_value_or_its_meaning_is_refused(shop, edits, message):
+    before = shop.machine.digest()
+    with pytest.raises(rayrdma.UsageError, match=f"^nothing was upgraded, .*({message})"):
+        shop.upgrade(*edits)
+    assert shop.machine.digest() == before
+
+
+@pytest.mark.parametrize("deploy", ["module"], indirect=True)
+def test_an_alias_renames_a_member_and_migrate_comes_before_the_defaults(shop):
+    shop.upgrade(
+        ("SHIPPED = enum.auto()", "SENT = enum.auto()\n    SHIPPED = SENT"),
+        more("attributes", "self.count = 0 | self.seen = []"),
+        migration("vars(new).update(old); new.count = len(new.stock)"),
+    )
+    assert (shop.value.order.stage.name, shop.value.count, shop.value.seen) == ("SENT", 1, [])
+
+
+@pytest.mark.parametrize("deploy", ["module"], indirect=True)
+def test_a_class_that_is_gone_is_named(shop):
+    with pytest.raises(rayrdma.UsageError, match=r"^nothing was upgraded, .*lacks edited_shop\.Order, which the state"):
+        shop.upgrade(("Order", "Purchase"))
+
+
+@pytest.mark.parametrize("deploy", ["module"], indirect=True)
+def test_an_upgrade_that_a_release_has_stored_replays_as_it_ran(deploy):
+    shop = deploy(SHOP)
+    shop.versions.add(b"new", SHOP.replace(*INSERTED_MEMBER).replace(*more("attributes", "self.seen = []")))
+    shop.versions[b""]
+    unpack(shop.machine.call(UPGRADE, pack((b"new",)), Moment(1, 1, key=b"key", format=FORMAT_WITH_CANCEL_TREES)))
+    assert (shop.value.order.stage.name, hasattr(shop.value, "seen")) == ("CANCELLED", False)
+
+
+@pytest.mark.parametrize("deploy", ["module"], indirect=True)
+def test_arguments_results_and_states_name_their_members(deploy):
+    """A caller or a stored primitive may be from another release than the process that loads the value."""
+    shop = deploy(SHOP.replace(*more("of Shop", "def stage(self): return self.order.stage")))
+    stage = shop.value.order.stage
+    moment = Moment(1, 1, key=b"key", format=FORMAT_WITH_CANCEL_TREES)
+    by_name = pack((stage,)), shop.machine.call("stage", pack(), shop.moment()), dump_with_code([stage])
+    released = shop.machine.call("stage", pack(), moment)
+    shop.versions.add(b"new", SHOP.replace(*INSERTED_MEMBER))
+    arguments, result, state = map(load, by_name)
+    assert [each.name for each in (arguments[0][0], result, state[0])] == ["SHIPPED"] * 3
+    assert b"find_member" not in released  # its replay compares these bytes
