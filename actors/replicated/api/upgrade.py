@@ -82,7 +82,7 @@ def upgrade_actor(
     options = CarryOver("", bool(let_finish), _task_labels(restart), between_rounds=not interrupt)
     upgrade = partial(_upgrade_under_lock, cls, methods, options, timeout)
     if not ref.spec.is_pool:
-        _check_same_limit(cls, settings, ref)
+        _check_same_options(cls, settings, ref)
         upgrade(current)
         router.refresh_version()
         return None
@@ -91,7 +91,7 @@ def upgrade_actor(
     if not members:
         raise UsageError(f"pool {ref.name!r} has no actor of class {label}. Its status().objects lists its classes.")
     for member in members:
-        _check_same_limit(cls, settings, member)
+        _check_same_options(cls, settings, member)
     # Without the pool's own lock, a later upgrade could overtake this one between two members.
     with UpgradeLock(ref.name, monotonic() + timeout) as lock:
         for member in members:
@@ -100,13 +100,20 @@ def upgrade_actor(
                 upgrade(router_for(member).locate())
 
 
-def _check_same_limit(cls: type, settings: Settings | None, ref: ActorRef) -> None:
-    """Raise UsageError if a class's decorator asks for another ``state_bytes`` or ``atomic`` than the actor has."""
+def _check_same_options(cls: type, settings: Settings | None, ref: ActorRef) -> None:
+    """Raise UsageError if a class's decorator asks for an option that the actor lacks, and would silently not get."""
     if not isinstance(settings, Settings):
         return
-    differs = {"state_bytes": shape_for(settings.state_bytes).limit != shape_for(ref.spec.shape.state_bytes).limit}
-    # The spec of a pooled actor does not say whether it is atomic.
-    differs["atomic"] = not isinstance(ref, PooledRef) and settings.atomic != ref.spec.atomic
+    spec = ref.spec
+    # An option that the decorator leaves unset may have come from `options`, if that takes it.
+    differs = {
+        "state_bytes": shape_for(settings.state_bytes).limit != shape_for(spec.shape.state_bytes).limit,
+        "ttl": settings.ttl not in (0, spec.ttl),
+    }
+    if not isinstance(ref, PooledRef):  # its spec has the pool's values of the others
+        differs["atomic"] = settings.atomic != spec.atomic
+        differs["verify"] = settings.verify and not spec.verify
+        differs["max_concurrency"] = settings.ray.concurrency not in ((), spec.ray.concurrency)
     for option in filter(differs.get, differs):
         raise UsageError(
             f"nothing was upgraded, because {cls.__name__} has another {option} than {ref.name!r}, which an upgrade "

@@ -69,7 +69,7 @@ class ModuleSource(Record, frozen=True):
     absent_actors: tuple[str, ...] = ()
 
 
-@hashed_without("data_files", "removed", "has_old_names", "migrations", "replaces")
+@hashed_without("data_files", "removed", "has_old_names", "migrations", "replaces", "migrated_from")
 class ClassCode(Record, frozen=True):
     """One version of an actor's class, with the modules that it needs.
 
@@ -91,6 +91,7 @@ class ClassCode(Record, frozen=True):
             releases up to 0.5.0 did not store this field.
         migrations: those that the state has behind it under this version, oldest first. Use `past_migrations`.
         replaces: the ``version`` for which the upgrade to this one was prepared; empty for a new actor.
+        migrated_from: the ``version`` whose state the latest migration has converted; empty if none has run.
     """
 
     version: str
@@ -107,6 +108,7 @@ class ClassCode(Record, frozen=True):
     has_old_names: bool = True
     migrations: tuple[Migration, ...] = ()
     replaces: str = ""
+    migrated_from: str = ""
 
     @property
     def past_migrations(self) -> tuple[Migration, ...]:
@@ -207,10 +209,15 @@ def bundle_upgrade(cls: type, methods: Mapping[str, bool], before: ClassCode) ->
     code, past = msgspec.structs.replace(code, replaces=before.version), before.past_migrations
     has_new_source = code.version != before.version or before.migration not in (None, code.migration)
     if code.migrations and is_due(cls, code.migrations[0], past, has_new_source) and has_new_source:
-        return msgspec.structs.replace(code, migrations=(*past, *code.migrations))
+        return msgspec.structs.replace(code, migrations=(*past, *code.migrations), migrated_from=before.version)
+    if has_new_source and code.version == before.migrated_from:
+        raise UsageError(
+            f"nothing was upgraded, because migrate has converted the state since this version of {cls.__name__} ran; "
+            "give it a migrate that converts the state back"
+        )
     # Record the present helpers, whose captured values the next upgrade would otherwise take for an edit.
     past = (*(each for each in past if each[0] not in dict(code.migrations)), *code.migrations)
-    code = msgspec.structs.replace(code, migrations=past, migrates=False)
+    code = msgspec.structs.replace(code, migrations=past, migrates=False, migrated_from=before.migrated_from)
     if has_new_source:
         return code
     texts = [(old[name].text, source.text) for name, source in code.modules.items() if name in old]

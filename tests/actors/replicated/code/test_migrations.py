@@ -96,6 +96,11 @@ def test_a_migration_that_may_or_may_not_be_due_is_refused(releases, reason):
         runs(Euros, *releases)
 
 
+def test_a_rollback_across_a_migration_needs_one_that_converts_the_state_back():
+    with pytest.raises(rayrdma.UsageError, match="give it a migrate that converts the state back"):
+        runs(Euros, Cents, Later, Euros)
+
+
 def test_the_migration_of_a_version_that_a_release_has_stored_counts():
     class LaterBonus(WithBonus):
         pass
