@@ -49,9 +49,12 @@ class Client:
         self.process, self.finished = None, False
         self._handles = {}
 
-    def main(self):
+    def configure(self):
         if self.configuration.stored:
             rayrdma.init(self.run.world.disk.path, flush_seconds=self.configuration.flush_seconds)
+
+    def main(self):
+        self.configure()
         self.work()
         claims._wait_for_cleanups()  # as a real process does when it exits
         self.finished = True

@@ -82,6 +82,7 @@ class Configuration:
         has_blockers: whether some of that ledger's calls and tasks wait with a value that cannot be copied.
         has_steps: whether the stand-alone ledgers call steps.
         has_named_calls: whether clients call `WAITING_LEDGER` with a ``call_id``, and inspect it.
+        has_operators: whether careless operators deploy and use an actor of their own, in the pool ``orders_pool``.
     """
 
     nodes: int = 1
@@ -110,6 +111,8 @@ class Configuration:
     has_blockers: bool = False
     has_steps: bool = False
     has_named_calls: bool = False
+    has_operators: bool = False
+    orders_pool: str | None = None
 
     @property
     def is_single_node(self):
@@ -203,6 +206,13 @@ def _with_bystander_faults(configuration, rng):
     return replace(configuration, faults=faults, fault_count=configuration.fault_count + len(added))
 
 
+def _with_operators(configuration, rng):
+    """Add careless operators. Their actor's log would cost much CPU time on several nodes, and is not taken over."""
+    if not configuration.is_single_node or "take_over" in configuration.faults or rng.random() >= 0.2:
+        return configuration
+    return replace(configuration, has_operators=True, orders_pool=rng.choice([None, "orders"]))
+
+
 def _completed(configuration, rng):
     """Add the choices that are drawn in the same way for dense runs and for others."""
     for add in _with_nondeterminism, _with_async_methods, _with_growth, _with_atomic_ledgers:
@@ -214,7 +224,7 @@ def _completed(configuration, rng):
         configuration = replace(configuration, has_workflows=has_workflows, has_blockers=rng.random() < 0.4)
     configuration = _with_steps(configuration, rng)
     configuration = replace(configuration, has_named_calls=bool(configuration.max_tail) and rng.random() < 0.6)
-    return _with_bystander_faults(configuration, rng)
+    return _with_operators(_with_bystander_faults(configuration, rng), rng)
 
 
 def draw(seed):

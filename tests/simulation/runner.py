@@ -30,6 +30,7 @@ from tests.simulation.leadership import check_leadership, record_challenges
 from tests.simulation.limits import apply_limits
 from tests.simulation.named_calls import Collector, Repeater, check_named_calls
 from tests.simulation.nemesis import Nemesis
+from tests.simulation.operators import OPERATOR_CHECKS, CarelessOperator, Operator
 from tests.simulation.outside_calls import Delegator, check_outside_calls, record_early_starts, record_starts
 from tests.simulation.primitive_clients import Holder, Tenant, Worker
 from tests.simulation.prober import Prober
@@ -49,7 +50,7 @@ STEP_START_S = 0.5
 """The time within which a new leader starts the pending steps."""
 WORKING_ROLES = (
     *(Caller, Stepper, Streamer, Witness, Bystander, Tenant, Holder, Worker, Waiter),
-    *(Delegator, Deployer, Repeater),
+    *(Delegator, Deployer, Repeater, Operator, CarelessOperator),
 )
 RESTART_SHARE = 0.4
 """The share of the runs that end with a restart of all processes."""
@@ -136,6 +137,7 @@ class Run:
         roles += [Delegator] * 2 * self.configuration.calls_out
         roles += [Deployer] * self.configuration.has_workflows
         roles += [Repeater] * 2 * self.configuration.has_named_calls
+        roles += [Operator, CarelessOperator] * self.configuration.has_operators
         for role in roles:
             self.start_client(role)
         nemesis = Nemesis(self)
@@ -148,7 +150,7 @@ class Run:
         check_innocent_work(self.history)
         check_dead_tasks_are_reported(self.history)
         check_named_calls(self.history)
-        for check in (*WORKFLOW_CHECKS, *CHECKS, check_leadership, check_outside_calls, *STEP_CHECKS):
+        for check in (*WORKFLOW_CHECKS, *OPERATOR_CHECKS, *CHECKS, check_leadership, check_outside_calls, *STEP_CHECKS):
             check(self.history)
         self._compare_replicas()
         if self._random.random() < RESTART_SHARE:

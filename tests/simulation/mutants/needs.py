@@ -94,6 +94,9 @@ NEEDS = {
     "upgrade_breaks_waiting_timers": lambda c: (
         has(c, "upgrades", "timers") and len(c.ledgers) == 1 and not (c.sources or c.max_tail or c.has_steps)
     ),
+    "upgrade_fills_no_defaults": lambda c: c.has_operators,
+    "upgrade_matches_members_by_value": lambda c: c.has_operators,
+    "upgrade_repeats_a_migration": lambda c: c.has_operators,
     "upgrade_ignores_captured_values": lambda c: has(c, "upgrades"),
     "v2_batch_is_stored_without_its_blobs": lambda c: has(c, "arrays", "power_loss"),
     "v2_entry_is_written_without_its_blobs": lambda c: has(c, "arrays") and c.nodes > 1,
