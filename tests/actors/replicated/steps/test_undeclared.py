@@ -91,14 +91,19 @@ class Mode(enum.Enum):
     UNEQUAL_TO_ITS_COPY = Fragile(1.0)
 
 
-@pytest.mark.parametrize(
-    ("workflows", "make"), [(0, lambda: Mode.UNEQUAL_TO_ITS_COPY), (1, lambda: (each for each in "ab"))]
-)
-def test_the_single_pickle_refuses_what_a_snapshot_could_not_hold(cluster, workflows, make):
+def test_an_enum_member_is_copied_by_name_even_if_its_value_has_no_equal_copy(cluster):
+    actor = create(Async, [Mode.PLAIN])
+    for _ in range(3):
+        actor.run(lists)
+    actor.run(lambda self: lists(self, [Mode.UNEQUAL_TO_ITS_COPY]))
+    cluster.kill_leader(actor)
+    assert actor.run(lambda self: [each.name for each in self.kept]) == ["PLAIN", "UNEQUAL_TO_ITS_COPY"]
+
+
+def test_the_single_pickle_refuses_what_a_snapshot_could_not_hold(cluster):
     actor = create(Async, [Mode.PLAIN, 1, 2])
-    for _ in range(workflows):
-        actor.wait.remote(workflow)
+    actor.wait.remote(workflow)
     for _ in range(3):
         actor.run(lists)
     with pytest.raises(UsageError, match="cannot be copied"):
-        actor.run(lambda self: lists(self, [make()]))
+        actor.run(lambda self: lists(self, [(each for each in "ab")]))
