@@ -41,8 +41,9 @@ def test_a_named_member_takes_one_lock_and_one_lookup(world):
     world.linker.patch(Worker, "request", lambda worker: record("head") or request(worker))
     world.linker.patch(PoolRef, "call", lambda *args, **kwargs: record(args[1]) or call(*args, **kwargs))
     Tally.options(name="second", pool="pool").remote()
-    # The head is asked for the job's storage path, the lock and the running actors, and finally releases the lock.
-    assert trips == ["head", "head", "head", FIND_MEMBER, CREATE_MEMBER, "head"]
+    # The head is asked for the job's storage path, the lock, the running actors, and whether the name was lost.
+    # Finally it records the name, and releases the lock.
+    assert trips == ["head", "head", "head", FIND_MEMBER, "head", CREATE_MEMBER, "head", "head"]
 
 
 @POOLED_OR_NOT
