@@ -267,10 +267,10 @@ class Broadcast(ABC):
         Entries without the origin's valid signature are ignored. Otherwise one Byzantine process could block every
         broadcast.
         """
-        mine = digest(message.value)
+        mine = ENCODE(message.value)
         for holder, slot in slots:
             shown = slot.message if slot.certificate is None else slot.certificate.message
-            if shown is None or digest(shown.value) == mine:
+            if shown is None or ENCODE(shown.value) == mine:
                 continue
             if self.says(origin, number, shown, holder):
                 self.blame(origin, f"says two things as its message {number}")
