@@ -16,17 +16,16 @@ from contextlib import contextmanager, suppress
 from dataclasses import is_dataclass
 from enum import Enum
 from functools import cached_property, lru_cache, partial
-from importlib import import_module
-from importlib.util import find_spec
+from importlib.util import module_from_spec
 from itertools import chain, count, islice
 from operator import is_, methodcaller
-from types import CodeType, FunctionType, MemberDescriptorType, MethodType, ModuleType, SimpleNamespace
+from types import CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
 from typing import Any, NamedTuple
 
 import msgspec
 
 from .errors import ProtocolError
-from .memos import Memos, cached_calls
+from .memos import Memos, cached_calls, slots_of
 from .source_location import is_library_file
 
 MAX_SAMPLES, MAX_SAMPLED_ITEMS = 400, 200_000
@@ -67,11 +66,11 @@ class SharedState:
         self._containers: list[Any] = []
         self.is_guarding = False
         self.samples_left = 0
-        seen = {}
+        self._seen: dict[int, Any] = {}
         while self._pending:
             name, value = self._pending.popleft()
-            if id(value) not in seen:
-                seen[id(value)] = value  # keeps it alive, so that its id is not reused
+            if id(value) not in self._seen:
+                self._seen[id(value)] = value  # keeps it alive, so that its id is not reused
                 self._visit(name, value)
         for label, namespace, names in self._names.values():
             self._watch_namespace(label, namespace, namespace.__setitem__, namespace.__delitem__, [*names])
@@ -170,11 +169,9 @@ class SharedState:
 
     def _visit_instance(self, name: str, instance: Any) -> None:
         self._add(name, kind := type(instance))
-        for slot in (each for base in kind.__mro__ for each in vars(base).values()):
-            if isinstance(slot, MemberDescriptorType) and not _is_special(slot.__name__):
-                self._visit_place(
-                    name, partial(getattr, instance, slot.__name__, _MISSING), partial(slot.__set__, instance)
-                )
+        for slot in slots_of(kind):
+            read = partial(getattr, instance, slot.__name__, _MISSING)
+            self._visit_place(name, read, partial(slot.__set__, instance))
         if (namespace := getattr(instance, "__dict__", None)) is None:
             return
 
@@ -188,6 +185,10 @@ class SharedState:
         self._watch_namespace(label, namespace, namespace.__setitem__, namespace.__delitem__, None, is_memo)
         self._add(name, *(namespace[each] for each in namespace if not _is_special(each)))
 
+    def _is_private(self, value: Any) -> bool:
+        kind = type(value)
+        return id(value) not in self._seen and self._is_own(kind.__module__) and hash(value) == object.__hash__(value)
+
     def _visit_cache(self, function: Any) -> None:
         self._add(function.__name__, function.__wrapped__)
         if not self._is_own(function.__module__):
@@ -197,7 +198,8 @@ class SharedState:
         def undo() -> str | None:
             for arguments, named in cached_calls(function):
                 compute = partial(function.__wrapped__, *arguments, **named)
-                is_of_one_process = any(isinstance(each, self._protocol) for each in arguments)
+                # The run has created such an argument, for example a process's helper on which a method is cached.
+                is_of_one_process = any(map(self._is_private, arguments))
                 if not is_of_one_process and self._memos.is_changed(function(*arguments, **named), compute):
                     function.cache_clear()
                     return f"the cached result of {function.__qualname__}"
@@ -224,11 +226,28 @@ class SharedState:
         self._visit_container(f"an attribute of the function {function.__qualname__}", vars(function))
         names = {name for each in _code_in(code) for name in each.co_names}
         modules = [each for each in map(function.__globals__.get, names) if isinstance(each, ModuleType)]
-        modules += _own_imports(code)
+        for imported in dict.fromkeys(_imported_names(function)):
+            if isinstance(module := sys.modules.get(imported), ModuleType):
+                modules.append(module)
+            else:
+                self._watch_import(imported, names)
         for namespace in function.__globals__, *(vars(each) for each in modules if self._is_own(each.__name__)):
             self._names.setdefault(id(namespace), ("the global {}", namespace, set()))[2].update(names)
             for name in sorted(names & namespace.keys()):
                 self._add(f"the global {name}", namespace[name])
+
+    def _watch_import(self, imported: str, names: set[str]) -> None:
+        """Watch a module that a run may import. Its variables can then be compared only with those of a fresh copy."""
+
+        def undo() -> str | None:
+            module = sys.modules[imported]
+            for name in sorted(names & vars(module).keys()) if self._is_own(imported) else ():
+                if self._memos.is_changed(vars(module)[name], partial(_load_again, module, name)):
+                    setattr(module, name, _load_again(module, name))
+                    return f"the global {name}"
+            return None
+
+        self._watched.append(_Watched(lambda: self.is_guarding or imported not in sys.modules, undo))
 
     def _visit_place(self, name: str, read: Callable[[], Any], assign: Callable[[Any], None]) -> None:
         before = read()
@@ -265,7 +284,9 @@ class SharedState:
         def undo() -> str | None:
             watched = sorted(name for name in names or {*before, *namespace} if not _is_special(name))
             changed = [name for name in watched if namespace.get(name, _MISSING) is not before.get(name, _MISSING)]
-            memos = {name for name in changed if name not in before and is_memo(name)}
+            # An import binds a submodule in its package.
+            added = [name for name in changed if name not in before]
+            memos = {name for name in added if isinstance(namespace[name], ModuleType) or is_memo(name)}
             changed = [name for name in changed if name not in memos]
             for name in changed:
                 assign(name, before[name]) if name in before else delete(name)
@@ -335,14 +356,22 @@ def _code_in(code: CodeType) -> Iterator[CodeType]:
             yield from _code_in(constant)
 
 
-def _own_imports(code: CodeType) -> Iterator[ModuleType]:
-    """Yield the user's modules that a function imports when it runs. Importing them now records them unchanged."""
-    for instruction in chain.from_iterable(map(dis.get_instructions, _code_in(code))):
+def _imported_names(function: FunctionType) -> Iterator[str]:
+    """Yield the names of the modules that a function may import when it runs, and some that name no module."""
+    package, bases = function.__globals__.get("__package__") or "", [""]
+    for instruction in chain.from_iterable(map(dis.get_instructions, _code_in(function.__code__))):
         if instruction.opname == "IMPORT_NAME":
-            with suppress(Exception):  # the run reports this, if it gets that far
-                package = find_spec(instruction.argval.partition(".")[0])
-                if package is not None and package.has_location and not is_library_file(str(package.origin)):
-                    yield import_module(instruction.argval)
+            bases = [instruction.argval, f"{package}.{instruction.argval}".strip(".")]
+            yield from bases
+        elif instruction.opname == "IMPORT_FROM":
+            yield from (f"{base}.{instruction.argval}" for base in bases)
+
+
+def _load_again(module: ModuleType, name: str) -> Any:
+    assert module.__spec__ is not None
+    assert module.__spec__.loader is not None
+    module.__spec__.loader.exec_module(fresh := module_from_spec(module.__spec__))
+    return getattr(fresh, name)
 
 
 @lru_cache(maxsize=16)

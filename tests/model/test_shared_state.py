@@ -12,6 +12,7 @@ import pytest
 
 from rayrdma import Experiment, Protocol, explore
 from rayrdma.model.errors import ProtocolError
+from tests.model import hand  # noqa: F401  a module that is first imported in a run has its own test
 
 SEEN = {"inner": []}
 TOTAL = 0
@@ -136,6 +137,73 @@ def test_a_change_that_a_process_undoes_later_is_refused():
     for start in (Experiment(Tidy).run, functools.partial(explore, Tidy, 5)):
         with pytest.raises(ProtocolError, match="changes the global PENDING"):
             start()
+
+
+class Node:
+    def __init__(self, number):
+        self.number, self.double, self.votes = number, lambda: 2 * number, []
+
+    @functools.cache  # noqa: B019
+    def tally(self):
+        return []
+
+
+@functools.cache
+def nodes(n):
+    return tuple(Node(number) for number in range(n))
+
+
+def test_cached_objects_may_be_read_and_a_process_may_cache_its_own():
+    class Mine(Base):
+        def act(self, value):
+            Node(nodes(3)[1].double()).tally().append(value)
+
+    class Shares(Base):
+        def act(self, value):
+            nodes(2)[0].votes.append(value)
+
+    assert Experiment(Mine).run().verdict == "decided"
+    with pytest.raises(ProtocolError, match="changes the cached result of nodes"):
+        Experiment(Shares).run()
+
+
+IMPORTS = """
+from rayrdma import Protocol
+
+class Reads(Protocol):
+    name, needs_memories, elects = "reads", False, False
+
+    async def propose(self, value):
+        from tools_of_mine import tables
+        if self.process.n > 100:
+            import script_of_mine
+        self.process.decide(tables.FIRST[0])
+
+class Writes(Reads):
+    async def propose(self, value):
+        from tools_of_mine import board
+        self.process.decide(board.HEARD.setdefault(0, value))
+
+class Marks(Reads):
+    async def propose(self, value):
+        from tools_of_mine.wall import Wall
+        Wall.first = getattr(Wall, "first", value)
+        self.process.decide(Wall.first)
+"""
+
+
+def test_a_module_that_a_method_imports_is_watched_but_not_imported_early(tmp_path):
+    (tmp_path / "tools_of_mine").mkdir()
+    files = {"__init__": "", "tables": "FIRST = ['v0']", "board": "HEARD = {}", "wall": "class Wall: pass"}
+    for name, text in files.items():
+        (tmp_path / "tools_of_mine" / f"{name}.py").write_text(text)
+    (tmp_path / "script_of_mine.py").write_text("raise SystemExit('it ran')")
+    (tmp_path / "mine.py").write_text(IMPORTS)
+    assert Experiment(f"{tmp_path}/mine.py:Reads").run().verdict == "decided"
+    with pytest.raises(ProtocolError, match="changes the global HEARD"):
+        Experiment(f"{tmp_path}/mine.py:Writes").run()
+    with pytest.raises(ProtocolError, match="changes the global Wall"):
+        Experiment(f"{tmp_path}/mine.py:Marks").run()
 
 
 def test_a_variable_of_an_enclosing_function_is_refused():
