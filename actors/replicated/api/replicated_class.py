@@ -44,6 +44,7 @@ from rayrdma.actors.replicated.code.class_inspection import (
 )
 from rayrdma.actors.replicated.code.concurrency_check import warn_if_methods_wait
 from rayrdma.actors.replicated.code.constructor import construct, construction_loop
+from rayrdma.actors.replicated.code.deadline_check import check_deadlines
 from rayrdma.actors.replicated.common.ray_tasks import get_result
 from rayrdma.actors.replicated.directory.create import (
     NewMember,
@@ -359,6 +360,7 @@ class ReplicatedClass(ClassStandIn[T_co]):
             full_name(space or "", name), actor_id, "" if storage is None else storage_path_of(storage.place)
         )
         warn_if_methods_wait(self._kind, self._settings.ray.concurrency)
+        check_deadlines(self._kind)
         with construction_loop(self._kind, self._settings.atomic) as loop:
             with new.constructing(space):
                 value = construct(self._kind, args, kwargs, self._settings.ray.env_vars, loop)

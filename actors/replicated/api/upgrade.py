@@ -23,6 +23,7 @@ from rayrdma.actors.replicated.caller.refs.pooled_ref import PooledRef, pool_of
 from rayrdma.actors.replicated.caller.refs.ray_actors import gateways_of, hosts_leader
 from rayrdma.actors.replicated.code.bundle import bundle_upgrade, read_code
 from rayrdma.actors.replicated.code.class_inspection import check_supports_event_loop, methods_of
+from rayrdma.actors.replicated.code.deadline_check import check_deadlines
 from rayrdma.actors.replicated.code.migrations import Superseded
 from rayrdma.actors.replicated.common.background_failures import describe
 from rayrdma.actors.replicated.common.ray_tasks import get_result
@@ -79,6 +80,7 @@ def upgrade_actor(
     if all(name.startswith("_") and name != "__call__" for name in methods):
         raise UsageError(f"{cls.__name__} has no public method, so {ref.name!r} could no longer be called. Add one.")
     check_supports_event_loop(cls, ref.spec.is_pool or isinstance(ref, PooledRef), ref.spec.atomic)
+    check_deadlines(cls)
     options = CarryOver("", bool(let_finish), _task_labels(restart), between_rounds=not interrupt)
     upgrade = partial(_upgrade_under_lock, cls, methods, options, timeout)
     if not ref.spec.is_pool:
