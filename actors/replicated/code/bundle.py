@@ -31,7 +31,7 @@ import msgspec
 from rayrdma.actors.replicated.code.captured_values import captured_digest, dumps_current, with_content_class_id
 from rayrdma.actors.replicated.code.class_inspection import Returns, async_methods_of, returns_of
 from rayrdma.actors.replicated.code.data_files import DataFile, are_replaced, find_data_files, with_history
-from rayrdma.actors.replicated.code.migrations import Migration, is_due, migrate_of, migrations_of
+from rayrdma.actors.replicated.code.migrations import Migration, conversions_in, is_due, migrate_of, migrations_of
 from rayrdma.actors.replicated.code.packages import bundled_package, find_spec, is_user_module, package_of
 from rayrdma.actors.replicated.code.shipped_modules import Outdated, Source, absent_actors, is_being_imported
 from rayrdma.legacy import accepts_old_names
@@ -69,7 +69,9 @@ class ModuleSource(Record, frozen=True):
     absent_actors: tuple[str, ...] = ()
 
 
-@hashed_without("data_files", "removed", "has_old_names", "migrations", "replaces", "migrated_from")
+@hashed_without(
+    "data_files", "removed", "has_old_names", "migrations", "replaces", "migrated_from", "peers", "conversions"
+)
 class ClassCode(Record, frozen=True):
     """One version of an actor's class, with the modules that it needs.
 
@@ -91,7 +93,9 @@ class ClassCode(Record, frozen=True):
             releases up to 0.5.0 did not store this field.
         migrations: those that the state has behind it under this version, oldest first. Use `past_migrations`.
         replaces: the ``version`` for which the upgrade to this one was prepared; empty for a new actor.
-        migrated_from: the ``version`` whose state the latest migration has converted; empty if none has run.
+        migrated_from: the versions whose form of the state the latest migration has converted.
+        peers: the earlier versions that have run since the latest migration, or since the creation.
+        conversions: a digest of each statement that `conversions_in` finds in this version's ``migrate``.
     """
 
     version: str
@@ -108,16 +112,26 @@ class ClassCode(Record, frozen=True):
     has_old_names: bool = True
     migrations: tuple[Migration, ...] = ()
     replaces: str = ""
-    migrated_from: str = ""
+    migrated_from: tuple[str, ...] = ()
+    peers: tuple[str, ...] = ()
+    conversions: tuple[bytes, ...] = ()
 
     @property
     def past_migrations(self) -> tuple[Migration, ...]:
         """The migrations that the state has behind it. Releases up to 0.5.0 only show that of this version."""
         if self.migrations or self.migration is not None:
             return self.migrations or (((self.migration, b""),) if self.migration else ())
+        return tuple((_ast_digest(part), b"") for part in self._migrate_trees())
+
+    @property
+    def past_conversions(self) -> set[bytes]:
+        """The ``conversions``, which releases up to 0.5.0 only show in their modules."""
+        trees = (each for each in self._migrate_trees() if self.migration in (None, _ast_digest(each)))
+        return {*self.conversions} or {_ast_digest(each) for tree in trees for each in conversions_in(tree)}
+
+    def _migrate_trees(self) -> Iterator[ast.FunctionDef]:
         parts = (part for each in self.modules.values() for part in ast.walk(_parse_without_docstrings(each.text)))
-        found = (part for part in parts if isinstance(part, ast.FunctionDef) and part.name == "migrate")
-        return tuple((_ast_digest(part), b"") for part in found)
+        return (part for part in parts if isinstance(part, ast.FunctionDef) and part.name == "migrate")
 
     @property
     def needs_old_names(self) -> bool:
@@ -180,9 +194,10 @@ def bundle_class(
     # is an initial instance, keep the id: that instance's pickle has the old id, and must load as this class.
     if value is None:
         packed = with_content_class_id(cls, packed, sources)
-    migration, returns, waits = _migration_digest(cls), returns_of(cls), async_methods_of(cls)
+    tree, returns, waits = _migrate_tree(cls), returns_of(cls), async_methods_of(cls)
+    migration = b"" if tree is None else _ast_digest(tree)
     code = ClassCode(version, packed, dict(methods), sources, captured, migration, True, returns, waits)
-    code = msgspec.structs.replace(code, migrations=migrations_of(cls, migration))
+    code = msgspec.structs.replace(code, migrations=migrations_of(cls, migration), conversions=(*_conversions(cls),))
     # A stored actor's step or task may create another actor from the stored modules.
     return msgspec.structs.replace(code, data_files=find_data_files(code.sources), has_old_names=accepts_old_names())
 
@@ -207,17 +222,21 @@ def bundle_upgrade(cls: type, methods: Mapping[str, bool], before: ClassCode) ->
             "install the new version on all nodes, and move the actor to a new cluster"
         )
     code, past = msgspec.structs.replace(code, replaces=before.version), before.past_migrations
+    peers = (*dict.fromkeys((*before.peers, before.version)),)
     has_new_source = code.version != before.version or before.migration not in (None, code.migration)
     if code.migrations and is_due(cls, code.migrations[0], past, has_new_source) and has_new_source:
-        return msgspec.structs.replace(code, migrations=(*past, *code.migrations), migrated_from=before.version)
-    if has_new_source and code.version == before.migrated_from:
+        _check_no_conversion_repeats(cls, before)
+        return msgspec.structs.replace(code, migrations=(*past, *code.migrations), migrated_from=peers)
+    if has_new_source and code.version in before.migrated_from:
         raise UsageError(
             f"nothing was upgraded, because migrate has converted the state since this version of {cls.__name__} ran; "
             "give it a migrate that converts the state back"
         )
     # Record the present helpers, whose captured values the next upgrade would otherwise take for an edit.
     past = (*(each for each in past if each[0] not in dict(code.migrations)), *code.migrations)
-    code = msgspec.structs.replace(code, migrations=past, migrates=False, migrated_from=before.migrated_from)
+    code = msgspec.structs.replace(
+        code, migrations=past, migrates=False, migrated_from=before.migrated_from, peers=peers
+    )
     if has_new_source:
         return code
     texts = [(old[name].text, source.text) for name, source in code.modules.items() if name in old]
@@ -229,10 +248,25 @@ def bundle_upgrade(cls: type, methods: Mapping[str, bool], before: ClassCode) ->
     return code
 
 
-def _migration_digest(cls: type) -> bytes:
-    """Return a digest of the source of a class's ``migrate`` method; empty if there is no such method or no source."""
+def _check_no_conversion_repeats(cls: type, before: ClassCode) -> None:
+    """Raise UsageError if an edited ``migrate`` still has a statement that has converted the state."""
+    past = before.past_conversions
+    for statement in (each for key, each in _conversions(cls).items() if key in past):
+        raise UsageError(
+            f"nothing was upgraded, because {cls.__name__}.migrate was edited, but line {statement.lineno} is part of "
+            "the previous migration, and would change the state again; copy that value from the old state instead"
+        )
+
+
+def _conversions(cls: type) -> dict[bytes, ast.stmt]:
+    tree = _migrate_tree(cls)
+    return {} if tree is None else {_ast_digest(each): each for each in conversions_in(tree)}
+
+
+def _migrate_tree(cls: type) -> ast.FunctionDef | None:
+    """Return the syntax tree of a class's ``migrate`` method, or None if there is no such method or no source."""
     if (function := migrate_of(cls)) is None:
-        return b""
+        return None
     code = function.__code__
     for part in ast.walk(
         _parse_without_docstrings("".join(linecache.getlines(code.co_filename, function.__globals__)))
@@ -240,8 +274,8 @@ def _migration_digest(cls: type) -> bytes:
         if isinstance(part, ast.FunctionDef):
             first_line = part.decorator_list[0].lineno if part.decorator_list else part.lineno
             if first_line == code.co_firstlineno:
-                return _ast_digest(part)
-    return b""
+                return part
+    return None
 
 
 def user_modules_in(pickled: bytes, cls: type) -> tuple[str, ...]:

@@ -6,6 +6,7 @@ created is in the form that its class's ``migrate`` would produce, so that one c
 
 from __future__ import annotations
 
+import ast
 import dis
 from collections.abc import Iterator, Sequence
 from inspect import getattr_static, getclosurevars, unwrap
@@ -21,6 +22,9 @@ from rayrdma.replication.serde.digest import MARSHAL_TYPES, digest
 
 Migration: TypeAlias = tuple[bytes, bytes]
 """A digest of a ``migrate`` method, and one of the functions and constants that it uses, or empty bytes for none."""
+_COPYING_CALLS = {"__new__", "cls", "copy", "deepcopy", "dict", "get", "items", "list", "pop", "set", "setattr"}
+_COPYING_CALLS |= {"setdefault", "update", "vars"}
+_COMPUTATIONS = ast.AugAssign, ast.BinOp, ast.UnaryOp, ast.JoinedStr, ast.comprehension
 
 
 class Superseded(UsageError):
@@ -66,6 +70,24 @@ def is_due(cls: type, migration: Migration, past: Sequence[Migration], has_new_s
         f"nothing was upgraded, because the state has already had {cls.__name__}.migrate, but {reason}; remove "
         "migrate if it has done its work, or edit its own code to run it again"
     )
+
+
+def conversions_in(migrate: ast.FunctionDef) -> list[ast.stmt]:
+    """Return the statements of a migration that would change a state again, because they compute or reset a value.
+
+    An ``if`` statement does not count, because it may test whether the state still needs it.
+    """
+    harmless = ast.If, ast.Assert, ast.FunctionDef
+    return [each for each in migrate.body if not isinstance(each, harmless) and any(map(_converts, ast.walk(each)))]
+
+
+def _converts(part: ast.AST) -> bool:
+    if isinstance(part, ast.Call):
+        return ast.unparse(part.func).rpartition(".")[2] not in _COPYING_CALLS
+    if isinstance(part, ast.Assign):  # a constant or an empty container would replace what the actor has put there
+        names = {each.id for each in ast.walk(part.value) if isinstance(each, ast.Name)}
+        return names <= {"dict", "list", "set"}
+    return isinstance(part, _COMPUTATIONS)
 
 
 def _digest_of(parts: list[Any]) -> bytes:

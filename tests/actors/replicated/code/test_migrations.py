@@ -52,6 +52,44 @@ class WithBonus(Euros):
         return new
 
 
+class Noted(Euros):
+    @classmethod
+    def migrate(cls, old):
+        new = cls.__new__(cls)
+        new.amount = old["amount"]
+        new.notes = {}
+        return new
+
+
+class KeepsConversion(Cents):
+    @classmethod
+    def migrate(cls, old):
+        new = cls.__new__(cls)
+        new.amount = cls.convert(old["amount"])
+        new.currency = "EUR"
+        return new
+
+
+class KeepsReset(Euros):
+    @classmethod
+    def migrate(cls, old):
+        new = cls.__new__(cls)
+        new.amount = old["amount"]
+        new.notes = {}
+        new.tags = set()
+        return new
+
+
+class KeepsCopies(Euros):
+    @classmethod
+    def migrate(cls, old):
+        new = cls.__new__(cls)
+        new.amount = old["amount"]
+        new.notes = old["notes"]
+        new.tags = set()
+        return new
+
+
 def runs(*releases):
     """Return for each upgrade through some releases whether it calls migrate."""
     code, found = bundle_class(releases[0], {}), []
@@ -80,6 +118,8 @@ def test_a_migration_that_stays_in_later_releases_runs_once_even_across_a_restar
         ((Cents, Later), [False]),  # the constructor has created the state in the new form
         ((Euros, Later), [True]),
         ((Euros, Cents, Tidied, Later, WithBonus), [True, False, False, True]),
+        ((Euros, Noted, KeepsCopies), [True, True]),
+        ((Euros, KeepsConversion), [True]),
         ((Counts, Pairs, Counts, Pairs), [True, True, True]),  # each undoes the other
     ],
 )
@@ -96,9 +136,22 @@ def test_a_migration_that_may_or_may_not_be_due_is_refused(releases, reason):
         runs(Euros, *releases)
 
 
-def test_a_rollback_across_a_migration_needs_one_that_converts_the_state_back():
+@pytest.mark.parametrize(("first", "edited"), [(Cents, KeepsConversion), (Noted, KeepsReset)])
+def test_an_edited_migration_that_keeps_an_old_conversion_is_refused(first, edited):
+    with pytest.raises(rayrdma.UsageError, match=r"migrate was edited, but line \d+ is part of the previous migration"):
+        runs(first, edited)
+
+
+def test_the_conversions_of_a_version_that_a_release_has_stored_count():
+    code = bundle_class(Pairs, {})
+    assert code.conversions
+    assert msgspec.structs.replace(code, conversions=()).past_conversions == {*code.conversions}
+
+
+@pytest.mark.parametrize("releases", [(Cents, Later), (Tidied, Cents)])
+def test_a_rollback_across_a_migration_needs_one_that_converts_the_state_back(releases):
     with pytest.raises(rayrdma.UsageError, match="give it a migrate that converts the state back"):
-        runs(Euros, Cents, Later, Euros)
+        runs(Euros, *releases, Euros)
 
 
 def test_the_migration_of_a_version_that_a_release_has_stored_counts():
