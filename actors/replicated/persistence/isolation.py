@@ -1,4 +1,4 @@
-"""Takes the network away from the subprocess of ``rayrdma ls --check``, so that its replay repeats no effect.
+"""Takes the network and open files away from the subprocess of ``rayrdma ls --check``, so that it repeats no effect.
 
 A method that is known to have an effect is never replayed. But the leader cannot see every effect, such as that of a
 database driver in C, so the kernel has to refuse them. Modules are imported first, because they may connect.
@@ -41,7 +41,7 @@ def isolate_if_checking(import_modules: Callable[[], None]) -> None:
         _is_pending.set(False)
         import_modules()
         _forbid_new_sockets()
-        _disable_open_sockets()
+        _disable_open_descriptors()
 
 
 def _forbid_new_sockets() -> None:
@@ -65,10 +65,17 @@ def _forbid_new_sockets() -> None:
         raise SystemExit("this host has no seccomp filter to keep a check off the network; check on another host")
 
 
-def _disable_open_sockets() -> None:
+def _disable_open_descriptors() -> None:
+    """Disconnect the sockets, and make the files read-only. The leader has seen any call that opens a file itself."""
     # Replace the descriptors instead of closing them, so that no file that is opened later gets one's number.
     unusable = os.open(os.devnull, O_PATH)
     for descriptor in map(int, os.listdir("/proc/self/fd")):
         with suppress(OSError):  # the listing's own descriptor is closed by now
-            if stat.S_ISSOCK(os.fstat(descriptor).st_mode):
+            status = os.fstat(descriptor)
+            if stat.S_ISSOCK(status.st_mode):
                 os.dup2(unusable, descriptor)
+            elif stat.S_ISREG(status.st_mode) and status.st_nlink:  # the files for the result have no name
+                read_only = os.open(f"/proc/self/fd/{descriptor}", os.O_RDONLY)
+                os.lseek(read_only, os.lseek(descriptor, 0, os.SEEK_CUR), os.SEEK_SET)
+                os.dup2(read_only, descriptor)
+                os.close(read_only)

@@ -1,6 +1,8 @@
 """Listing the stored actors runs none of their code, and a check repeats no effect."""
 
 import socket
+import sqlite3
+from contextlib import closing
 from functools import partial
 
 import pytest
@@ -56,3 +58,18 @@ def test_a_check_can_use_neither_a_new_connection_nor_one_from_an_import():
         assert call_in_subprocess(partial(as_check, partial(send_from_a_check, server.getsockname()))) == 2
         with server.accept()[0] as connection:
             assert connection.recv(3) == b""
+
+
+def insert_from_a_check(path):
+    opened = []
+    isolate_if_checking(lambda: opened.append(sqlite3.connect(path, isolation_level=None)))
+    with pytest.raises(sqlite3.OperationalError):
+        opened[0].execute("insert into rows values (2)")
+    return opened[0].execute("select * from rows").fetchall()
+
+
+@pytest.mark.live
+def test_a_check_can_read_but_not_change_a_database_file_from_an_import(tmp_path):
+    with closing(sqlite3.connect(tmp_path / "db")) as database:
+        database.executescript("create table rows (n); insert into rows values (1)")
+    assert call_in_subprocess(partial(as_check, partial(insert_from_a_check, tmp_path / "db"))) == [(1,)]
