@@ -22,7 +22,6 @@ from rayrdma.model.errors import UsageError
 from rayrdma.replication.serde.decimal_settings import DEFAULT_SETTINGS, keep_settings, settings_of
 from rayrdma.replication.serde.definitions import global_names, is_by_value
 from rayrdma.replication.serde.process_settings import Setting, changed_settings, read_settings
-from rayrdma.replication.serde.refusals import warn_safely
 from rayrdma.replication.serde.registered import keeping_serializers
 
 _SETS_DECIMAL_CONTEXT = re.compile(r"(?m)^[\w.]+(?: *= *[\w.]*)?(?<=[gs]etcontext)\(|^[\w.]*DefaultContext\.")
@@ -90,13 +89,13 @@ def _shared_globals(cls: type) -> list[tuple[dict[str, Any], str]]:
 
 @lru_cache(maxsize=256)
 def _sets_decimal_context(cls: type) -> bool:
-    """Return whether a class's code sets the decimal context. Warn, once per class, of what it sets in vain."""
+    """Return whether a class's code sets the decimal context. Raise UsageError for what it sets in vain."""
     constructors = (vars(base).get("__init__") for base in cls.__mro__)
     names = {name for each in constructors if isinstance(each, FunctionType) for name in each.__code__.co_names}
     sources = {module.__name__: _source_of(module) for module in _modules_of(cls)}
     for name, source in sources.items():
         if _MAKES_NUMPY_RAISE.search(source):
-            warn_safely(
+            raise UsageError(
                 f"{name} sets NumPy's error mode when it is imported, which does not reach the methods of "
                 f"{cls.__name__}; write `with numpy.errstate(...)` in the methods"
             )

@@ -80,6 +80,16 @@ def test_a_decimal_context_that_an_imported_module_sets_is_kept(tmp_path, monkey
         del sys.modules["thirds"], sys.modules["till_settings"]
 
 
+def test_an_error_mode_that_a_module_sets_for_numpy_is_refused(tmp_path, monkeypatch):
+    (tmp_path / "strict_sums.py").write_text("import numpy\nnumpy.seterr(all='raise')\nclass Sums:\n    pass\n")
+    monkeypatch.syspath_prepend(tmp_path)
+    try:
+        with np.errstate(), pytest.raises(rayrdma.UsageError, match=r"^strict_sums sets NumPy's error mode when it is"):
+            construct(importlib.import_module("strict_sums").Sums, (), {})
+    finally:
+        del sys.modules["strict_sums"]
+
+
 def test_a_changed_default_context_applies(monkeypatch):
     monkeypatch.setattr(decimal.DefaultContext, "rounding", decimal.ROUND_HALF_UP)
     with SimulatedCluster():
