@@ -14,7 +14,7 @@ SEARCHES = {"startswith", "endswith", "find", "search", "match", "fullmatch"}
 CUTS = {"partition", "rpartition", "split", "rsplit"}
 """These may cut a message into lines or words, which does not depend on its wording."""
 ALLOWED = [
-    *[("actors/replicated/replica/missing_environment.py", "Ray keeps only the text of an error in an import")] * 4,
+    *[("actors/replicated/replica/missing_environment.py", "Ray keeps only the text of an error in an import")] * 3,
     ("actors/replicated/replica/message_calls.py", "Ray reports a failed import as a RuntimeError"),
     ("actors/replicated/replica/message_calls.py", "Ray keeps only the text of a task's traceback"),
     ("actors/ray_support/cluster.py", "older versions of Ray have no class for an authentication error"),
@@ -23,6 +23,7 @@ ALLOWED = [
     ("clusters/files.py", "a hint about networkx's own API is cut from its message"),
     ("replication/carry_over/migration.py", "asyncio reports a missing event loop as a plain RuntimeError"),
     ("replication/serde/calls.py", "a stored result has only the name of an exception that cannot be pickled"),
+    ("replication/serde/plain_errors.py", "each HTTP client has its own class URL, and none is imported here"),
     ("replication/state_machine/actor_machine.py", "a class that is pickled by value has no identity across processes"),
     ("transports/local_socket.py", "the text only keeps a warning from being logged twice"),
 ]

@@ -19,7 +19,7 @@ from enum import Enum
 from functools import partial
 from inspect import Parameter, getattr_static, iscoroutinefunction, signature, unwrap
 from itertools import pairwise
-from types import FunctionType, ModuleType
+from types import FunctionType, MemberDescriptorType, ModuleType
 from typing import Any, NamedTuple
 
 from rayrdma.replication.serde.digest import MARSHAL_TYPES
@@ -207,4 +207,4 @@ def _evaluate(function: FunctionType, start: int, end: int) -> Any:
 def has_class_default(cls: type, name: str) -> bool:
     """Return whether an instance that lacks an attribute would get a value from its class."""
     found = getattr_static(cls, name, MISSING)
-    return found is not MISSING and type(found).__name__ != "member_descriptor"
+    return found is not MISSING and not isinstance(found, MemberDescriptorType)
