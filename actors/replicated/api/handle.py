@@ -34,7 +34,7 @@ from rayrdma.actors.replicated.code.class_inspection import Returns, check_metho
 from rayrdma.actors.replicated.code.importer import hosted_actors
 from rayrdma.actors.replicated.code.ray_guard import SkippedCall
 from rayrdma.actors.replicated.code.shipped_modules import absent_actors, imports_for_actor, running_imports
-from rayrdma.actors.replicated.directory.durability import other_storage_error
+from rayrdma.actors.replicated.directory.durability import require_any_storage
 from rayrdma.actors.replicated.directory.history import protect_history
 from rayrdma.actors.replicated.directory.killing import end_actor, keeps_data
 from rayrdma.actors.replicated.directory.lookup import NamedActor, find_or_restore, receiver_of, stop_stand_alone_copy
@@ -45,7 +45,6 @@ from rayrdma.actors.replicated.outside.calls import add_call
 from rayrdma.actors.replicated.outside.context import outside_method
 from rayrdma.actors.replicated.outside.step_context import forbid_own_actor
 from rayrdma.actors.replicated.persistence.pool_replay import POOL_NAME_PREFIX
-from rayrdma.actors.replicated.persistence.storage_config import resolve_storage
 from rayrdma.actors.replicated.services.destinations import NAMED_BY_HANDLE
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
 from rayrdma.actors.replicated.spec.arguments import pack_checked_arguments
@@ -588,7 +587,7 @@ def get_actor(
     Raises:
         ValueError: no actor has this name, as with `ray.get_actor`.
         UsageError: ``name`` or ``namespace`` is invalid; or the actor runs without the storage that ``storage_path``
-            asks for, or in which another actor of this name is stored.
+            or the job asks for, or in which another actor of this name is stored.
         EnvironmentProblem: the actor exists in storage but cannot be restored.
     """
     check_actor_name(name, namespace)
@@ -630,9 +629,7 @@ def _look_up(name: str, namespace: str | None, storage_path: str | Path | None, 
     # An actor that is already running may need new storage credentials after a key rotation.
     share_credentials(storage_path)
     ref = find_or_restore(name, namespace, storage_path, take_over)
-    # Unlike the job's default, this argument asks for a stored actor.
-    if storage_path and ref.spec.storage is None and (wanted := resolve_storage(ref.name, storage_path)):
-        raise other_storage_error(ref, wanted)
+    require_any_storage(ref, storage_path)
     # Without a namespace, every job would start a proxy in its own anonymous one.
     if ref.spec.namespace and ref.spec.ray.is_detached:
         publish_proxy(ref)

@@ -37,7 +37,7 @@ from rayrdma.actors.replicated.persistence.storage_config import warn_not_stored
 from rayrdma.actors.replicated.services.member_move import convert_to_stand_alone, move_out
 from rayrdma.actors.replicated.services.pool_controller import MISSING_MODULE_REASON
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, NotRestored, Storage
-from rayrdma.actors.replicated.spec.lost_names import NameRecord, record_name
+from rayrdma.actors.replicated.spec.lost_names import NameRecord, record_meant_to_end, record_name
 from rayrdma.actors.replicated.spec.names import full_name
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
@@ -136,6 +136,8 @@ def create_pooled(
                 return None
             if is_named and found is None:
                 check_not_lost(record.name)
+                if meant_to_end:
+                    record_meant_to_end(record.name)
             ref = None
             try:
                 ref = (
@@ -182,8 +184,7 @@ def _create_in_pool(pool: PoolRef, request: NewMember, lock: NameLock | None) ->
         if pool.ref.spec.storage is None:  # a stored pool releases its name by itself
             pool.ref.stop(keeps_storage=True)
         raise
-    # A pool expires an actor without any request to Ray, so its record would outlast it.
-    if request.storage is None and request.record.namespace is not None and not request.record.ttl:
+    if request.storage is None and request.record.namespace is not None:
         record_name(member.name, NameRecord(member.facts.origin, pool.ref.name, pool.ref.spec.birth))
     return member
 
@@ -237,6 +238,8 @@ def create_stand_alone(
                 return accept_existing(found, spec.kind, spec.storage, get_if_exists)
             if qualified_name not in actor_names():
                 check_not_lost(qualified_name)
+                if meant_to_end:
+                    record_meant_to_end(qualified_name)
             lock.check()
             ref = create_actor(name, spec, DIRECTORY, get_if_exists, meant_to_end)
             require_storage(ref, spec.storage)  # a restore takes no lock, so it may have started the actor first

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
 
 from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef, find_running_actor
@@ -19,8 +20,9 @@ from rayrdma.actors.replicated.persistence.pool_replay import (
     is_stored,
     stored_pools,
 )
-from rayrdma.actors.replicated.persistence.storage_config import job_storage
+from rayrdma.actors.replicated.persistence.storage_config import job_storage, resolve_storage
 from rayrdma.actors.replicated.spec.actor_spec import Storage
+from rayrdma.actors.replicated.spec.lost_names import is_meant_to_end
 from rayrdma.model.errors import UsageError
 from rayrdma.process_state import per_process_cache
 from rayrdma.storage.files import local_path, open_storage_files
@@ -51,6 +53,17 @@ def require_options(ref: ActorRef, wanted: Storage | None, remedy: str) -> None:
     ]:
         if is_weaker:
             raise _option_error(ref, option, getattr(wanted, option), remedy)
+
+
+def require_any_storage(ref: ActorRef, storage_path: str | Path | None) -> None:
+    """Raise UsageError if a lookup with a storage path, its own or its job's, has found a named actor without one.
+
+    The job's path is only a default, so it gives way to a creator that has turned storage off.
+    """
+    if ref.spec.storage is not None or (wanted := resolve_storage(ref.name, storage_path)) is None:
+        return
+    if storage_path or not (ref.spec.is_pool or ref.spec.namespace is None or is_meant_to_end(ref.name)):
+        raise other_storage_error(ref, wanted)
 
 
 def check_found(ref: ActorRef, wanted: Storage) -> None:

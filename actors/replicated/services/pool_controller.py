@@ -24,12 +24,14 @@ from rayrdma.actors.replicated.persistence.pool_replay import read_export
 from rayrdma.actors.replicated.replica.directory_protocol import Directory
 from rayrdma.actors.replicated.services.member_move import move_out
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
+from rayrdma.actors.replicated.spec.lost_names import forget_name
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.replication.executor.member_checks import TOO_LARGE_REASON
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.pools.pool_machine import (
     CLOSE_POOL,
     EXPORT_MEMBER,
+    FIND_MEMBER,
     GET_MAINTENANCE,
     LOCATE_MEMBER,
     MAX_EXPIRED_PER_COMMAND,
@@ -112,7 +114,9 @@ class PoolController:
         if maintenance.moved and now > self._moved_checked_at + MOVED_CHECK_INTERVAL_S:
             self._moved_checked_at, running = now, actor_names()
             ended = [actor_id for actor_id, name in maintenance.moved.items() if name not in running]
-        removed = pool.call(REMOVE_EXPIRED, maintenance.expired, ended) if maintenance.expired or ended else 0
+        removed = pool.call(REMOVE_EXPIRED, [*maintenance.expired], ended) if maintenance.expired or ended else 0
+        if removed and pool.ref.spec.storage is None:
+            self._free_names(maintenance.expired, are_all_removed=removed == len(maintenance.expired))
         for actor_id in maintenance.asked:
             with contextlib.suppress(NotHere):
                 pool.call(LOCATE_MEMBER, actor_id)
@@ -134,6 +138,12 @@ class PoolController:
             self._job.cancel()
         # Each round scans all members, so only a full batch of expiries justifies another one now.
         return removed == MAX_EXPIRED_PER_COMMAND
+
+    def _free_names(self, expired: dict[str, str], are_all_removed: bool) -> None:
+        """Record that members have ended on purpose. A call may have renewed some of them just in time."""
+        for actor_id, name in expired.items():
+            if are_all_removed or isinstance(self._pool.call(FIND_MEMBER, name, ""), bool):
+                forget_name(name, actor_id)
 
     def _due_move(self) -> str | None:
         retries, now = self._move_retries.copy(), monotonic()

@@ -44,6 +44,16 @@ def record_name(name: str, record: NameRecord) -> None:
     _internal_kv_put(_name_key(name), ENCODE(record), namespace=NAMESPACE)
 
 
+def record_meant_to_end(name: str) -> None:
+    """Record that the creator of a full name has turned storage off, and has not merely forgotten the path."""
+    _internal_kv_put(_intent_key(name), b"", namespace=NAMESPACE)
+
+
+def is_meant_to_end(name: str) -> bool:
+    """Return whether `record_meant_to_end` was called for the actor that has a full name."""
+    return _internal_kv_get(_intent_key(name), namespace=NAMESPACE) is not None
+
+
 def forget_log(name: str, spec: ActorSpec) -> None:
     """Record that a stand-alone actor, or a pool with all its actors, is being ended on purpose."""
     if _is_recorded(spec):
@@ -55,6 +65,7 @@ def forget_name(name: str, actor_id: str) -> None:
     """Record that an actor is being ended on purpose. The record of a newer actor of its name stays."""
     if (record := _read(name)) is not None and record.actor_id == actor_id:
         _internal_kv_del(_name_key(name), namespace=NAMESPACE)
+        _internal_kv_del(_intent_key(name), namespace=NAMESPACE)
 
 
 def unended_actor(name: str) -> NameRecord | None:
@@ -75,6 +86,10 @@ def _read(name: str) -> NameRecord | None:
 
 def _name_key(name: str) -> bytes:
     return b"unstored name " + name.encode()
+
+
+def _intent_key(name: str) -> bytes:
+    return b"unstored on purpose " + name.encode()
 
 
 def _log_key(instance_id: str) -> bytes:

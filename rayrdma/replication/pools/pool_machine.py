@@ -110,7 +110,7 @@ class Chores(Record, frozen=True):
 
     Attributes:
         members: the number of members.
-        expired: the ids of the members whose ttl has expired.
+        expired: the names of the members whose ttl has expired, by actor id.
         asked: the ids of the members that need a `LOCATE_MEMBER` command. For a member that is suspected of harming the
             pool, the leader turns it into a move. For one that another member has read, it renews the ttl.
         leaving: the ids of the members that are waiting to become stand-alone actors.
@@ -120,7 +120,7 @@ class Chores(Record, frozen=True):
     """
 
     members: int
-    expired: list[str]
+    expired: dict[str, str]
     asked: list[str]
     leaving: list[str]
     moved: dict[str, str]
@@ -365,7 +365,7 @@ class Pool(MemberCalls):
 
     def _find_maintenance(self, moment: Moment) -> bytes:
         self.markers.refresh_suspects()
-        time, expired = moment.time_ns, []
+        time, expired = moment.time_ns, {}
         if time >= self._no_expiry_before_ns:
             self._no_expiry_before_ns = self._next_expiry_ns(moment)
             due = (record for record in self.records.values() if 0 < record.ttl * 1e9 <= time - record.used)
@@ -374,7 +374,7 @@ class Pool(MemberCalls):
                 finalized += self._may_have_finalizers(record)
                 if finalized > 1:  # the other members' calls run between two finalizers
                     break
-                expired.append(record.origin)
+                expired[record.origin] = record.name
         self.recently_used &= self.records.keys()
         needs_command = [
             actor_id for actor_id in (*self.markers.suspects, *self.recently_used) if actor_id in self.records

@@ -410,7 +410,7 @@ def test_ttl_counts_from_the_last_call_and_waits_for_messages_and_leases(led):
     led.time += 9 * SECOND
     led.call(called, "put", 1)
     led.time += SECOND
-    assert decode(chores(led), type=Chores).expired == [idle]
+    assert [*decode(chores(led), type=Chores).expired] == [idle]
     assert (led.ask(REMOVE_EXPIRED, [idle, called], []), led.ask(LOCATE_MEMBER, idle)) == (1, False)
     led.time += 10 * SECOND
     for origin, call in (called, ("put", 1)), (lock, ("holders",)):
@@ -424,12 +424,12 @@ def test_an_outage_counts_neither_against_a_ttl_nor_against_the_leases_that_exte
     led.time += 104 * SECOND
     led.log.append(Batch(led.time, 0, (), outage_ns=100 * SECOND))
     led.sessions.apply(len(led.log), led.log[-1])
-    assert decode(chores(led), type=Chores) == Chores(2, [], [], [], {}, seconds=6.0)
+    assert decode(chores(led), type=Chores) == Chores(2, {}, [], [], {}, seconds=6.0)
     assert led.ask(REMOVE_EXPIRED, [idle], []) == 0
     led.time += 6 * SECOND
-    assert decode(chores(led), type=Chores).expired == [idle]
+    assert [*decode(chores(led), type=Chores).expired] == [idle]
     led.time += 10 * SECOND
-    assert decode(chores(led), type=Chores).expired == [idle, lock]
+    assert [*decode(chores(led), type=Chores).expired] == [idle, lock]
 
 
 def test_a_neighbours_read_counts_as_a_call(led):
@@ -437,10 +437,10 @@ def test_a_neighbours_read_counts_as_a_call(led):
     led.time += 9 * SECOND
     assert led.read(reader, "get", read) == 5
     led.time += 2 * SECOND
-    expected = Chores(2, [], [read], [], {}, seconds=-1.0)  # the log does not know of the read yet
+    expected = Chores(2, {}, [read], [], {}, seconds=-1.0)  # the log does not know of the read yet
     assert (decode(chores(led), type=Chores), led.ask(LOCATE_MEMBER, read)) == (expected, True)
     led.time += 10 * SECOND
-    assert decode(chores(led), type=Chores).expired == [read]
+    assert [*decode(chores(led), type=Chores).expired] == [read]
 
 
 def test_a_full_pool_says_when_it_has_room(led, monkeypatch):

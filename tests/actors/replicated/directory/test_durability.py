@@ -70,13 +70,21 @@ def test_messages_wait_while_their_receiver_is_hidden(world):
 
 @POOLS
 def test_a_storage_path_is_never_ignored(world, pool):
-    unstored = tally(pool)
+    tally(pool)
     with pytest.raises(UsageError, match=NO_STORAGE):
         tally(pool, storage_path=world.disk.path)
     with pytest.raises(UsageError, match=NO_STORAGE):
         rayrdma.get_actor("tally", storage_path=world.disk.path)
     rayrdma.init(world.disk.path)
-    assert rayrdma.get_actor("tally") == unstored  # the job's path is only a default, and nothing is hidden
+    with pytest.raises(UsageError, match=NO_STORAGE):
+        rayrdma.get_actor("tally")
+
+
+@POOLS
+def test_a_lookup_accepts_an_actor_whose_creator_has_turned_storage_off(world, pool):
+    rayrdma.init(world.disk.path)
+    unstored = tally(pool, storage_path="")
+    assert rayrdma.get_actor("tally") == unstored
 
 
 @POOLS

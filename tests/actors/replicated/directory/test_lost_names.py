@@ -14,6 +14,7 @@ LOST = r"^'hits' was lost with its node [^\n]* `rayrdma stop hits` or rayrdma.st
 KINDS = {
     "stand-alone": lambda: Tally.options(name="hits", get_if_exists=True).remote(),
     "primitive": lambda: rayrdma.Counter("hits"),
+    "with a ttl": lambda: Tally.options(name="hits", pool="sessions", ttl=3600, get_if_exists=True).remote(),
     "group": lambda: rayrdma.Group("hits"),
 }
 
@@ -43,6 +44,20 @@ def test_a_lost_actor_is_not_replaced_until_it_is_stopped(world, kind, by_name):
     else:
         actor.stop()
     create(kind)
+
+
+def create_two():
+    return [Tally.options(name=name, pool="sessions", ttl=ttl).remote() for name, ttl in [("idle", 5), ("hits", 3600)]]
+
+
+def test_an_actor_that_had_expired_was_not_lost_with_its_pool(world):
+    in_client(world, create_two, node=world.kernel.nodes[1]).result()
+    time.sleep(30)
+    world.lose_node(world.kernel.nodes[1])
+    time.sleep(60)
+    with pytest.raises(rayrdma.EnvironmentProblem, match=LOST):
+        create_two()
+    assert rayrdma.get_actor("idle").add() == 1
 
 
 def test_the_next_cluster_accepts_the_name(world):
