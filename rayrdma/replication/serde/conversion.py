@@ -24,6 +24,7 @@ from rayrdma.model.errors import UsageError
 from rayrdma.replication.coroutines.event_loop.origins import name_of
 from rayrdma.replication.serde.definitions import is_importable
 from rayrdma.replication.serde.digest import HEAP_TYPE_FLAG
+from rayrdma.replication.serde.enum_members import join_flags, reduce_by_meaning
 from rayrdma.replication.serde.finalizers import disarm
 from rayrdma.replication.serde.fitting import ClassChanges, find_dropped, keeps_positions
 from rayrdma.replication.serde.paths import attributes_of
@@ -225,9 +226,11 @@ class _Writer(CloudPickler):
 
     def reducer_override(self, part: Any) -> Any:
         if self.by_name and issubclass(type(part), Enum) and _may_change(type(part)):
-            return reduce_by_name(part)
+            return reduce_by_meaning(part)
         if not isinstance(part, type) or (part is not self.classes[0] and is_importable(part)):
             reduced = super().reducer_override(part)
+            if type(reduced) is tuple and reduced[0] is join_flags:  # releases up to 0.5.0 kept a combination's name
+                reduced = reduce_by_name(part)
             if type(reduced) is tuple and reduced[0] is find_member:
                 values = {name: member._value_ for name, member in type(part).__members__.items()}
                 return find_upgraded_member, (type(part), part._name_, values)

@@ -24,10 +24,10 @@ from rayrdma.replication.blobs.pickles import PickleFile, Unpickler
 from rayrdma.replication.serde.arrow import is_arrow_array, reduce_arrow_array
 from rayrdma.replication.serde.context_variables import reduce_variable
 from rayrdma.replication.serde.definitions import is_importable
-from rayrdma.replication.serde.enum_members import reduce_module_member
+from rayrdma.replication.serde.enum_members import reduce_member, reduce_module_member
 from rayrdma.replication.serde.global_generators import METHOD_TYPES, reduce_generator_function
 from rayrdma.replication.serde.registered import has_serializer, reduce_sent
-from rayrdma.replication.serde.script_classes import assign_id, reduce_member
+from rayrdma.replication.serde.script_classes import assign_id
 
 Reducers: TypeAlias = Mapping[type, Callable[[Any], Any] | None]
 

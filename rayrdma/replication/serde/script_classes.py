@@ -64,15 +64,6 @@ def assign_id(cls: type) -> None:
             cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID[class_id] = cls
 
 
-def reduce_member(member: Enum) -> Any:
-    """Reduce a member of a script's Enum to its name. Its value may be another member's in the receiver's version."""
-    cls = type(member)
-    assign_id(cls)
-    if not has_stable_id(cls):  # upgrades that a release has stored must replay as they ran
-        return NotImplemented
-    return reduce_by_name(member)
-
-
 def reduce_by_name(member: Enum) -> Any:
     """Reduce a member of any Enum to its name, and a combination of flags to theirs."""
     cls = type(member)
@@ -89,14 +80,15 @@ def _member_names(cls: type[Enum]) -> tuple[str, ...]:
     return tuple(cls.__members__)
 
 
-def _members_with_aliases(cls: type[Enum]) -> dict[str, Enum]:
+def members_with_aliases(cls: type[Enum]) -> dict[str, Enum]:
+    """Return an Enum's members by all their names."""
     # In cloudpickle's copy of an Enum, an alias is only a class attribute.
     return {name: each for name, each in vars(cls).items() if type(each) is cls} | dict(cls.__members__)
 
 
 def find_member(cls: type[Enum], name: str, value: Any, senders_names: tuple[str, ...]) -> Enum:
     """Return the member that stands for one of another version of an Enum. Stored pickles refer to this function."""
-    members = cls.__members__ if name in cls.__members__ else _members_with_aliases(cls)
+    members = cls.__members__ if name in cls.__members__ else members_with_aliases(cls)
     if name in members:
         return members[name]
     # The member may have been renamed. An equal number is no sign of that, because auto() passes numbers on.
@@ -114,7 +106,7 @@ def find_member(cls: type[Enum], name: str, value: Any, senders_names: tuple[str
 
 def find_upgraded_member(cls: type[Enum], name: str, old_values: dict[str, Any]) -> Enum:
     """Do what `find_member` does, for an upgrade up to 0.5.0, which also followed a renamed member by its number."""
-    members = _members_with_aliases(cls)
+    members = members_with_aliases(cls)
     value = old_values[name]
     if name not in members and isinstance(value, int):
         # If auto() has passed the number on, another member's value has changed, or a value has been added.
@@ -123,20 +115,6 @@ def find_upgraded_member(cls: type[Enum], name: str, old_values: dict[str, Any])
         if keeps_values and value in new_values and all(each in old_values.values() for each in new_values):
             return cls(value)
     return find_member(cls, name, value, tuple(old_values))
-
-
-def convert_member(member: Enum, cls: Any) -> Any:
-    """Return the member of another version of a script's Enum that stands for ``member``."""
-    for name, each in _members_with_aliases(type(member)).items():  # the other version may know it by an alias
-        if each is member and name in cls.__members__ and member._name_ not in cls.__members__:
-            return cls[name]
-    reduced = reduce_member(member)
-    if reduced is NotImplemented:
-        return cls(member._value_)
-    function, arguments = reduced
-    if function is find_member:
-        return find_member(cls, *arguments[1:])
-    return reduce(or_, [convert_member(flag, cls) for flag in arguments[1]])
 
 
 def _decompose(part: Any) -> tuple[str, Any]:

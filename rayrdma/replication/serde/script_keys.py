@@ -21,9 +21,9 @@ from uuid import UUID
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.serde.definitions import is_importable
 from rayrdma.replication.serde.digest import MARSHAL_TYPES
+from rayrdma.replication.serde.enum_members import convert_member
 from rayrdma.replication.serde.script_classes import (
     SCRIPT_MODULES,
-    convert_member,
     has_stable_id,
     is_of_script,
     name_key,

@@ -1,13 +1,16 @@
 """An upgrade keeps the meaning of Enum members and fields, and fills in defaults, whether or not a call waits."""
 
+from functools import reduce
+
 import pytest
 
 import rayrdma
 from rayrdma.replication.consensus.formats import FORMAT_WITH_CANCEL_TREES
 from rayrdma.replication.consensus.interface import UPGRADE, Moment
 from rayrdma.replication.serde.calls import pack, unpack
+from rayrdma.replication.serde.conversion import SerializedInstance
 from rayrdma.replication.serde.state import dump_with_code
-from rayrdma.replication.serde.values import load
+from rayrdma.replication.serde.values import load, load_received
 
 pytestmark = pytest.mark.versions  # defaults are read from bytecode
 
@@ -171,3 +174,44 @@ def test_arguments_results_and_states_name_their_members(deploy):
     arguments, result, state = map(load, by_name)
     assert [each.name for each in (arguments[0][0], result, state[0])] == ["SHIPPED"] * 3
     assert b"find_member" not in released  # its replay compares these bytes
+
+
+RIGHTS = """
+import asyncio, enum
+
+class Right(enum.IntFlag):
+    READ = enum.auto()
+    WRITE = enum.auto()
+    ALL = READ | WRITE
+    DEFAULT = 0
+
+class Shop:
+    def __init__(self):
+        self.rights = [Right.READ | Right.WRITE, Right.READ | 256, Right(0)]
+
+    async def wait(self):
+        await asyncio.Event().wait()
+"""
+NEW_RIGHT = ("    READ = ", "    ADMIN = enum.auto()\n    READ = "), ("ALL = ", "ALL = ADMIN | "), ("= 0", "= READ")
+
+
+@pytest.mark.parametrize("deploy", ["module"], indirect=True)
+@pytest.mark.parametrize("waits", [False, True])
+def test_a_combination_keeps_its_flags_although_its_name_gains_one(deploy, waits):
+    shop = deploy(RIGHTS)
+    if waits:
+        shop.start("wait")
+    arguments = pack(shop.value.rights)
+    shop.upgrade(*NEW_RIGHT)
+    for rights in shop.value.rights, load(arguments)[0]:
+        assert [each.name for each in rights] == ["READ|WRITE", "READ|256", None]
+
+
+def test_a_combination_of_a_scripts_flags_keeps_them():
+    old, new = {"__name__": "__main__"}, {"__name__": "__main__"}
+    exec(RIGHTS, old)
+    exec(reduce(lambda source, edit: source.replace(*edit), NEW_RIGHT, RIGHTS), new)
+    shop = old["Shop"]()
+    received, _ = load_received(pack(shop.rights), new["Shop"])
+    for rights in received, SerializedInstance(shop, new["Shop"]).rebuild().rights:
+        assert [(type(each), each.value) for each in rights] == [(new["Right"], bits) for bits in (6, 258, 0)]
