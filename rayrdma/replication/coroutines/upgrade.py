@@ -113,7 +113,7 @@ class Conversion:
             migrate_in_place(self._copy, value)
         self.value = self._copy.value
         changes = ClassChanges(class_pairs(self._frozen.parts, self._copy) if fits else ())
-        self._misfit = changes.find_misfit(self._copy.parts, bool(self._copy.withheld))
+        self._misfit = changes.find_misfit(self._copy.parts)
         with loading_into(loop):
             changes.fill(self._copy.parts)
         self._waiting_code = {*self._frozen.frames.values()}

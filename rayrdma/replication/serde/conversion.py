@@ -112,7 +112,7 @@ class SerializedInstance:
         if self._migrates:  # it may have dropped some instances, and copied others
             kept = []
             state_pieces(value, partial(_Finder, lambda part: type(part) in changes.by_class, kept, type(value)))
-        self.misfit = self.misfit or changes.find_misfit(kept, self._migrates)
+        self.misfit = self.misfit or changes.find_misfit(kept)
         changes.fill([*kept, *parts] if self._migrates else parts)
 
     def _class_pairs(self) -> Iterator[tuple[type, type]]:

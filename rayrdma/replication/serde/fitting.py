@@ -10,7 +10,6 @@ from collections.abc import Collection, Iterable
 from dataclasses import is_dataclass
 from enum import Enum
 from inspect import getattr_static
-from types import FunctionType
 from typing import Any, NamedTuple
 
 from rayrdma.replication.serde.declared import (
@@ -65,11 +64,11 @@ class ClassChanges:
                     if (default := change.added[name].default) is not None:
                         object.__setattr__(part, name, default())
 
-    def find_misfit(self, parts: Iterable[Any], has_migrated: bool) -> str:
+    def find_misfit(self, parts: Iterable[Any]) -> str:
         """Return why `fill` cannot complete an instance among some values, with the remedy, or an empty string."""
         for part in parts:
             change = self.by_class.get(type(part))
-            if change is not None and (misfit := _misfit_of(part, change, has_migrated)):
+            if change is not None and (misfit := _misfit_of(part, change)):
                 return misfit
         return ""
 
@@ -117,7 +116,7 @@ def _missing(part: Any, change: _Change) -> list[str]:
     return [name for name in change.added if name not in present]
 
 
-def _misfit_of(part: Any, change: _Change, has_migrated: bool) -> str:
+def _misfit_of(part: Any, change: _Change) -> str:
     cls = type(part)
     kind = cls.__name__
     if change.moves_fields:
@@ -131,14 +130,12 @@ def _misfit_of(part: Any, change: _Change, has_migrated: bool) -> str:
                 f"{kind}.{name} is new, and existing instances would lack it; give it a constant or an empty container "
                 f"as its default, or set it in migrate or in {kind}.__setstate__"
             )
-    # A default would hide that an attribute has been renamed, unless the user's own code has dealt with that.
-    hook = getattr_static(cls, "__setstate__", None)
-    has_hook = type(hook) is FunctionType and hook.__module__.partition(".")[0] not in ("pydantic", "dataclasses")
-    if missing and not (has_migrated or has_hook):
-        present = attributes_of(part)
-        for name in filter(present.__contains__, change.removed):
-            return (
-                f"{kind} would lose the values of {name} if {missing[0]} is its new name; move them in migrate or in "
-                f"{kind}.__setstate__, or remove the one and add the other in separate upgrades"
-            )
+    # A default would hide that an attribute has been renamed. Loading has already dropped the value of a removed slot.
+    present = attributes_of(part)
+    lost = [name for name in change.removed if name in present or not hasattr(part, "__dict__")]
+    if missing and lost:
+        return (
+            f"{kind} would lose the values of {lost[0]} if {missing[0]} is its new name; set {missing[0]} in migrate or "
+            f"in {kind}.__setstate__, or remove the one and add the other in separate upgrades"
+        )
     return ""

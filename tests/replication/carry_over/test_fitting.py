@@ -125,6 +125,17 @@ def test_a_release_that_adds_a_field_an_attribute_and_a_member_upgrades_at_the_f
         ([more("attributes", "self.reset()"), more("of Shop", "def reset(self): self.n = 0")], r"Shop\.n is new"),
         ([more("of Plain", "self.kind = kind")], r"Plain\.kind is new"),
         ([("self.stock = ", "self.items = ")], "lose the values of stock if items is its new name"),
+        (
+            [
+                ("self.stock = ", "self.items = "),
+                more("of Shop", "def __setstate__(self, old): vars(self).update(old)"),
+            ],
+            "lose the values of stock",
+        ),
+        (
+            [("stage: Stage", "phase: Stage = Stage.NEW"), migration("vars(new).update(old)")],
+            "lose the values of stage",
+        ),
         ([("stage: Stage", "phase: Stage = Stage.NEW")], "lose the values of stage"),
         ([("left: int\n    right: int", "right: int\n    left: int")], "Pair is pickled without the names"),
         ([migration("vars(new).update(old); del new.stock")], r"does not set stock|replaces Shop\.stock"),
