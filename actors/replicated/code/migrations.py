@@ -101,10 +101,11 @@ def _names_in(function: FunctionType) -> list[str]:
 def _helpers(cls: type, migrate: FunctionType) -> Iterator[Any]:
     """Yield the code of the user's functions that a migration names, also indirectly, and the constants that they use.
 
-    Other classes do not count, because a record or an Enum may well change while an old migration still names it.
+    Of a class, only the named members count, because a record may well change while an old migration still names it.
     """
     parts: list[Any] = [migrate]
     seen = {id(migrate)}
+    owners: list[Any] = [cls]
     for part in parts:  # the loop appends to the list
         inner: list[Any] = []
         if type(part) in MARSHAL_TYPES:
@@ -115,13 +116,52 @@ def _helpers(cls: type, migrate: FunctionType) -> Iterator[Any]:
             if part is not migrate:
                 yield part.__code__
             inner = [*used_globals(part).values(), *getclosurevars(part).nonlocals.values()]
-            owners = [cls, *(each for each in inner if type(each) is ModuleType and _is_users(each.__name__, cls))]
-            members = (getattr_static(owner, name, ()) for owner in owners for name in _names_in(part))
-            inner += (each.__func__ if isinstance(each, classmethod | staticmethod) else each for each in members)
+            inner += _named_members(part, inner, owners)
+            if (part is migrate or part.__code__.co_varnames[:1] == ("cls",)) and _passes_values_to_class(part):
+                inner.append(getattr_static(cls, "__init__"))
         for each in inner:
             if type(each) in MARSHAL_TYPES or id(each) not in seen:
                 seen.add(id(each))
                 parts.append(each)
+
+
+def _named_members(function: FunctionType, used: list[Any], owners: list[Any]) -> list[Any]:
+    """Return the members that a function names on the user's modules and classes.
+
+    Args:
+        used: the function's globals and closure variables.
+        owners: the modules and classes that were found so far, starting with the actor's class. This extends it.
+    """
+    cls, names = owners[0], _names_in(function)
+
+    def add_owners(values: list[Any]) -> None:
+        for value in values:
+            owner = value if isinstance(value, type | ModuleType) else type(value)
+            module = owner.__name__ if isinstance(owner, ModuleType) else owner.__module__
+            if module != "builtins" and owner not in owners and _is_users(module, cls):
+                owners.append(owner)
+
+    add_owners(used)
+    members: list[Any] = []
+    for owner in owners:  # the loop appends to the list
+        # A record's special methods are generated, and change with each new field.
+        found = [getattr_static(owner, name, ()) for name in names if owner is cls or not name.startswith("__")]
+        add_owners(found)
+        members += (each.__func__ if isinstance(each, classmethod | staticmethod) else each for each in found)
+    return members
+
+
+def _passes_values_to_class(method: FunctionType) -> bool:
+    """Return whether a class method may call its class with arguments, which ``__init__`` could convert."""
+    own = method.__code__.co_varnames[:1]
+    steps = (each for each in dis.get_instructions(method) if each.opname != "PUSH_NULL")
+    for load, following in pairwise(steps):
+        loaded = load.argval if isinstance(load.argval, tuple) else (load.argval,)
+        is_class = load.opname.startswith(("LOAD_FAST", "LOAD_DEREF")) and loaded[:1] == own
+        # These follow it in cls.name, cls() and cls.__new__(cls).
+        if is_class and (len(loaded) > 1 or following.opname not in ("LOAD_ATTR", "LOAD_METHOD", "PRECALL", "CALL")):
+            return True
+    return False
 
 
 def _is_users(module: str, cls: type) -> bool:

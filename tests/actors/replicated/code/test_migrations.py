@@ -5,6 +5,7 @@ import pytest
 
 import rayrdma
 from rayrdma.actors.replicated.code.bundle import bundle_class, bundle_upgrade
+from rayrdma.actors.replicated.code.migrations import migrations_of
 from tests.actors.tally_versions import Counts, Pairs
 from tests.simulated import restart_cluster
 
@@ -160,3 +161,53 @@ def test_the_migration_of_a_version_that_a_release_has_stored_counts():
 
     stored = msgspec.structs.replace(bundle_class(WithBonus, {}), migrations=())
     assert not bundle_upgrade(LaterBonus, {}, stored).migrates
+
+
+STEPS = """
+import dataclasses
+
+@dataclasses.dataclass
+class Record:
+    size: int = 1
+
+class Steps:
+    @classmethod
+    def apply(cls, old):
+        return cls.scale(old["amount"])
+
+    @staticmethod
+    def scale(amount):
+        return amount * 1
+
+class Bank:
+    def __init__(self, amount=5):
+        self.amount = amount + 0
+
+    @classmethod
+    def create(cls, amount):
+        return cls(amount)
+
+    @classmethod
+    def migrate(cls, old):
+        return RESULT
+"""
+
+
+@pytest.mark.parametrize(
+    ("result", "edit", "is_helper"),
+    [
+        ("cls(Steps.apply(old))", ("* 1", "* 100"), True),
+        ("cls(Steps().apply(old))", ("* 1", "* 100"), True),
+        ("cls(old['amount'])", ("+ 0", "* 100"), True),
+        ("cls.create(old['amount'])", ("+ 0", "* 100"), True),
+        ("cls()", ("+ 0", "* 100"), False),
+        ("cls.__new__(cls)", ("+ 0", "* 100"), False),
+        ("cls(Record(old['amount']))", ("size: int = 1", "size: int = 1; name: str = ''"), False),
+    ],
+)
+def test_the_methods_that_a_migration_calls_are_its_helpers(result, edit, is_helper):
+    def migrations(source):
+        exec(source.replace("RESULT", result), script := {"__name__": "__main__"})
+        return migrations_of(script["Bank"], b"source")
+
+    assert (migrations(STEPS) != migrations(STEPS.replace(*edit))) == is_helper
