@@ -95,7 +95,7 @@ class ClassCode(Record, frozen=True):
         replaces: the ``version`` for which the upgrade to this one was prepared; empty for a new actor.
         migrated_from: the versions whose form of the state the latest migration has converted.
         peers: the earlier versions that have run since the latest migration, or since the creation.
-        conversions: a digest of each statement that `conversions_in` finds in this version's ``migrate``.
+        conversions: a digest of each part that `conversions_in` finds in this version's ``migrate``.
     """
 
     version: str
@@ -254,11 +254,12 @@ def _check_no_conversion_repeats(cls: type, before: ClassCode) -> None:
     for statement in (each for key, each in _conversions(cls).items() if key in past):
         raise UsageError(
             f"nothing was upgraded, because {cls.__name__}.migrate was edited, but line {statement.lineno} is part of "
-            "the previous migration, and would change the state again; copy that value from the old state instead"
+            "the previous migration, and would change the state again; copy that value from the old state instead, "
+            "or put the line under an if that tests whether the state needs it"
         )
 
 
-def _conversions(cls: type) -> dict[bytes, ast.stmt]:
+def _conversions(cls: type) -> dict[bytes, ast.stmt | ast.expr]:
     tree = _migrate_tree(cls)
     return {} if tree is None else {_ast_digest(each): each for each in conversions_in(tree)}
 

@@ -1,11 +1,13 @@
 """The same migration never runs twice on one state."""
 
+import ast
+
 import msgspec
 import pytest
 
 import rayrdma
 from rayrdma.actors.replicated.code.bundle import bundle_class, bundle_upgrade
-from rayrdma.actors.replicated.code.migrations import migrations_of
+from rayrdma.actors.replicated.code.migrations import conversions_in, migrations_of
 from tests.actors.tally_versions import Counts, Pairs
 from tests.simulated import restart_cluster
 
@@ -211,3 +213,18 @@ def test_the_methods_that_a_migration_calls_are_its_helpers(result, edit, is_hel
         return migrations_of(script["Bank"], b"source")
 
     assert (migrations(STEPS) != migrations(STEPS.replace(*edit))) == is_helper
+
+
+@pytest.mark.parametrize(
+    ("first", "edited", "repeats"),
+    [
+        ("for x in old['orders']: x.price *= 100", "for x in old['orders']: x.price *= 100; x.tag = 1", True),
+        ("return cls(old['euros'] * 100)", "return cls(old['euros'] * 100, old['name'])", True),
+        ("new.notes: dict = {}", "new.notes: dict = {}; new.n = 0", True),
+        ("for x in old.keys(): setattr(new, x, old[x])", "for x in old.keys(): setattr(new, x, old[x]); f()", False),
+    ],
+)
+def test_a_conversion_is_found_inside_a_loop_or_a_call(first, edited, repeats):
+    trees = (ast.parse(f"def migrate(cls, old):\n {body}").body[0] for body in (first, edited))
+    before, after = ({*map(ast.dump, conversions_in(tree))} for tree in trees)
+    assert bool(before & after) == repeats
