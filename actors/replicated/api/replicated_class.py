@@ -73,6 +73,7 @@ from rayrdma.actors.replicated.persistence.storage_config import (
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, NotRestored, Storage
 from rayrdma.actors.replicated.spec.limits import shape_for, state_capacity_bytes
 from rayrdma.actors.replicated.spec.names import check_actor_name, full_name
+from rayrdma.actors.replicated.spec.own_variables import may_be_secret
 from rayrdma.actors.replicated.spec.ray_options import NodeAffinity, apply_ray_options, node_affinity
 from rayrdma.actors.replicated.spec.settings import Settings
 from rayrdma.clusters.needs import NODE_ID_LABEL
@@ -282,6 +283,11 @@ class ReplicatedClass(ClassStandIn[T_co]):
         if not (path := parent_storage_path()) or self._storage_path == "":
             return self
         if not self._name:
+            if hidden := [name for name, value in self._settings.ray.env_vars.items() if may_be_secret(name, value)]:
+                raise UsageError(
+                    f"a stored actor cannot restore its unnamed {self._kind.__name__}, because the value of "
+                    f"{hidden[0]} is not stored; set that in the job's env_vars instead, or pass name="
+                )
             name = f"{self._kind.__name__}-{secrets.token_hex(CHILD_NAME_BYTES)}"
             return self.options(name=name, storage_path=self._storage_path or path)
         # Other programs look for a named actor in its own or the job's storage path, if there is one.

@@ -71,6 +71,7 @@ from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, OwnedElsewhere,
 from rayrdma.actors.replicated.spec.limits import POOL_SHAPE, shape_for
 from rayrdma.actors.replicated.spec.lost_names import NameRecord, unended_actor
 from rayrdma.actors.replicated.spec.names import NAMESPACE_SEPARATOR, full_name
+from rayrdma.actors.replicated.spec.own_variables import recognize_variables
 from rayrdma.actors.replicated.spec.settings import POOL_KIND, Settings
 from rayrdma.clusters.needs import NODE_ID_LABEL, Needs
 from rayrdma.model.errors import EnvironmentProblem, UsageError
@@ -192,7 +193,7 @@ def _restore(
     """Restore the actor that is stored under this name and return its reference, or None if none is stored.
 
     Args:
-        env_vars: the actor's own variables, if the caller knows them. The storage has only their names.
+        env_vars: the actor's own variables according to a handle, which may predate the rotation of a key.
     """
     storage = replace(storage, take_over=take_over)
     if (stored := read_description(storage.place)) is None:
@@ -208,7 +209,8 @@ def _restore(
         raise ValueError(f"{name!r} is stored but not running; to restore it, create the {stored.kind} again")
     settings = stored.settings
     if env_vars:
-        settings = msgspec.structs.replace(settings, ray=settings.ray.with_env_vars(env_vars))
+        own = settings.ray.env_vars | recognize_variables(stored.variables, env_vars)
+        settings = msgspec.structs.replace(settings, ray=settings.ray.with_env_vars(own))
     # Clear ``keep``, so that the stored retention stays in force unless `rayrdma.init` has set a new one.
     stored_settings = msgspec.structs.replace(settings, keep=None)
     configured = resolve_storage(stored.name, storage_path, stored_settings)

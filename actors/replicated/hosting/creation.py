@@ -47,6 +47,7 @@ from rayrdma.actors.replicated.replica.directory_protocol import Directory
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, NotRestored
 from rayrdma.actors.replicated.spec.job_environment import NO_ENVIRONMENT, names_in
 from rayrdma.actors.replicated.spec.names import full_name
+from rayrdma.actors.replicated.spec.own_variables import recognize_variables
 from rayrdma.actors.replicated.spec.spec_store import delete_spec, store_spec
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.steady_clock import monotonic
@@ -140,7 +141,13 @@ def _with_environment(spec: ActorSpec, is_new: bool) -> ActorSpec:
             raise NotRestored(str(error)) from error
         stored = None
     hash_seed = (stored and stored.hash_seed) or spec.hash_seed or default_hash_seed(spec.ray.env_vars)
-    of_job = names_in(ray.get_runtime_context().runtime_env)
+    runtime_env = ray.get_runtime_context().runtime_env
+    of_job = names_in(runtime_env)
+    if stored is not None and stored.variables:
+        # A value in the actor's own options wins, which is how a key is rotated. The manager refuses a missing one.
+        lacking = {name: hashed for name, hashed in stored.variables.items() if name not in spec.ray.env_vars}
+        recognized = recognize_variables(lacking, runtime_env.get("env_vars") or {})
+        spec = replace(spec, ray=spec.ray.with_env_vars(spec.ray.env_vars | recognized))
     if stored is not None and stored.environment is not None:
         environment = stored.environment
     else:

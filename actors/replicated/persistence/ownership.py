@@ -29,7 +29,8 @@ from rayrdma.actors.replicated.persistence.records import (
     warn_of_damage,
 )
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, Storage
-from rayrdma.actors.replicated.spec.job_environment import NO_ENVIRONMENT, RESTORE_REMEDY, JobEnvironment
+from rayrdma.actors.replicated.spec.job_environment import RESTORE_REMEDY, JobEnvironment
+from rayrdma.actors.replicated.spec.own_variables import hash_variables
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.blobs.blob import blob_in_heap
@@ -57,7 +58,6 @@ RETAINED_EPOCHS = 1
 """The number of earlier epochs that stay in storage after a restore, besides those within the retention time."""
 UNLIMITED_RETENTION_S = 1e9
 """A retention time of about 30 years, under which nothing is deleted."""
-HASH_SEED = "PYTHONHASHSEED"
 MIN_HOLD_S = 86_400.0
 """For how long ``stop(keep_history=True)`` protects the stored files, if the retention time is shorter."""
 
@@ -126,28 +126,27 @@ def begin_epoch(spec: ActorSpec, storage: Storage, again: bool = False) -> Actor
 
 
 def _new_claim(spec: ActorSpec, storage: Storage) -> Claim:
-    description = Description(storage.name, spec.kind, storage.settings, spec.hash_seed, spec.environment)
-    return Claim(time.time(), ENCODE(_without_values(description, storage)))
+    """Return the claim of a new epoch. It has only hashes of the actor's own ``env_vars``, which may be secrets.
 
-
-def _without_values(description: Description, storage: Storage) -> Description:
-    """Return a description that has only the names of the actor's ``env_vars``, which may be secrets.
-
-    They count as variables of its job, so a restore by name has to supply them.
+    Raises:
+        EnvironmentProblem: the spec lacks one of the stored actor's own variables.
     """
-    if (settings := description.settings) is None or not (variables := settings.ray.env_vars):
-        return description
+    earlier, own = read_intact_description(storage.place), spec.ray.env_vars
+    # The job's variable of that name is no substitute, because it may be meant for another actor.
+    if earlier is not None and earlier.kind == spec.kind and (missing := sorted(earlier.variables.keys() - own.keys())):
+        raise EnvironmentProblem(
+            f"{storage.name!r} needs its own value of the env_vars {', '.join(missing)}, which this job lacks; "
+            f"restore it with {spec.kind.rpartition('.')[2]}.options(name=..., get_if_exists=True, runtime_env=...)"
+            '.remote(), and set an obsolete variable to "" there'
+        )
     # Releases up to 0.5.0 stored the values, and the user may have no other copy of those.
-    earlier = read_intact_description(storage.place)
     stored = {} if earlier is None or earlier.settings is None else earlier.settings.ray.env_vars
-    kept = {name: value for name, value in variables.items() if name == HASH_SEED or stored.get(name) == value}
-    environment = description.environment or NO_ENVIRONMENT
-    names = tuple(sorted({*environment.variables, *(variables.keys() - kept.keys())}))
-    return msgspec.structs.replace(
-        description,
-        settings=msgspec.structs.replace(settings, ray=settings.ray.with_env_vars(kept)),
-        environment=JobEnvironment(names, environment.fields),
-    )
+    hashes = hash_variables({name: value for name, value in own.items() if stored.get(name) != value}, spec.birth)
+    if (settings := storage.settings) is not None and own:
+        kept = {name: value for name, value in own.items() if name not in hashes}
+        settings = msgspec.structs.replace(settings, ray=settings.ray.with_env_vars(kept))
+    description = Description(storage.name, spec.kind, settings, spec.hash_seed, spec.environment, hashes)
+    return Claim(time.time(), ENCODE(description))
 
 
 def write_first_heartbeat(spec: ActorSpec) -> None:

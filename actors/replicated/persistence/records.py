@@ -53,6 +53,7 @@ class Description(Record, frozen=True):
         settings: the options that the actor was created with; None if it cannot be recreated from its name alone.
         hash_seed: the PYTHONHASHSEED with which to restore the actor; empty if it has none yet.
         environment: that of the job which created the actor; None if a release up to 0.3.0 has stored it.
+        variables: a hash of each of the actor's own ``env_vars`` that ``settings`` omits.
     """
 
     name: str
@@ -60,6 +61,7 @@ class Description(Record, frozen=True):
     settings: Settings | None
     hash_seed: str = ""
     environment: JobEnvironment | None = None
+    variables: dict[str, bytes] = msgspec.field(default_factory=dict)
 
 
 class Snapshot(Record, frozen=True):

@@ -1,8 +1,9 @@
-"""The storage has the names of an actor's ``env_vars``, but not their values."""
+"""The storage has hashes of an actor's ``env_vars``, but not their values."""
 
 import pytest
 
 import rayrdma
+from rayrdma.actors.replicated.directory.recovery import restore_all
 from rayrdma.actors.replicated.persistence import ownership
 from rayrdma.actors.replicated.persistence.pool_replay import read_stored_state
 from rayrdma.actors.replicated.persistence.records import read_description
@@ -11,6 +12,7 @@ from rayrdma.storage.paths import list_actor_paths
 from tests.simulated import restart_cluster
 
 pytestmark = pytest.mark.world
+REFUSED = r"needs its own value of the env_vars PASSWORD, .* Accounts\.options"
 
 
 class Accounts:
@@ -25,9 +27,9 @@ class Accounts:
         return ownership.os.environ["PASSWORD"]  # that of the simulated process
 
 
-def create(path, password="top-secret"):
-    options = {"name": "accounts", "storage_path": str(path), "runtime_env": {"env_vars": {"PASSWORD": password}}}
-    return rayrdma.replicated(Accounts).options(**options).remote()
+def create(path, password="top-secret", name="accounts"):
+    options = {"name": name, "storage_path": str(path), "runtime_env": {"env_vars": {"PASSWORD": password}}}
+    return rayrdma.replicated(Accounts).options(**options, get_if_exists=True).remote()
 
 
 def test_no_file_has_the_value_even_if_another_actor_keeps_the_handle(world, tmp_path):
@@ -46,15 +48,49 @@ def test_a_restore_takes_the_value_from_the_handle_or_the_options_or_is_refused(
     world.host.wipe(world.kernel.nodes[0])
     assert accounts.password() == "top-secret"
     restart_cluster(world)
-    with pytest.raises(rayrdma.EnvironmentProblem, match="needs the env_vars PASSWORD, which this job lacks"):
+    with pytest.raises(rayrdma.EnvironmentProblem, match=REFUSED):
         rayrdma.get_actor("accounts", storage_path=str(tmp_path))
     assert create(tmp_path, "rotated").password() == "rotated"
 
 
 def test_a_value_that_an_earlier_release_has_stored_is_not_lost(world, tmp_path, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr(ownership, "_without_values", lambda description, storage: description)
+        patch.setattr(ownership, "hash_variables", lambda *_: {})
         create(tmp_path)
     for _ in range(2):
         restart_cluster(world)
         assert rayrdma.get_actor("accounts", storage_path=str(tmp_path)).password() == "top-secret"
+
+
+def test_an_actor_never_gets_the_value_of_another(world, tmp_path):
+    for name in "acme", "globex":
+        create(tmp_path, name, name)
+    ownership.os.environ["PASSWORD"] = "acme"
+    for _ in range(2):
+        restart_cluster(world)
+        assert sorted(is_running for is_running, _ in restore_all(str(tmp_path))) == [False, True]
+        assert rayrdma.get_actor("acme", storage_path=str(tmp_path)).password() == "acme"
+        with pytest.raises(rayrdma.EnvironmentProblem, match=REFUSED):
+            rayrdma.replicated(Accounts).options(name="globex", storage_path=str(tmp_path)).remote()
+        assert [create(tmp_path, name, name).password() for name in ("acme", "globex")] == ["acme", "globex"]
+
+
+def test_an_old_handle_does_not_undo_a_rotation_and_an_obsolete_variable_needs_no_value(world, tmp_path):
+    old = create(tmp_path)
+    restart_cluster(world)
+    create(tmp_path, "rotated")
+    restart_cluster(world)
+    with pytest.raises(rayrdma.EnvironmentProblem, match=REFUSED):
+        old.password()
+    create(tmp_path, "")
+    restart_cluster(world)
+    assert old.password() == ""
+
+
+def test_an_unnamed_child_cannot_have_variables_of_its_own(world, tmp_path):
+    class Parent(Accounts):
+        def __init__(self):
+            self.other = rayrdma.replicated(runtime_env={"env_vars": {"PASSWORD": "x"}})(Accounts).remote()
+
+    with pytest.raises(rayrdma.UsageError, match=r"cannot restore its unnamed Accounts, .* PASSWORD .* name="):
+        rayrdma.replicated(Parent).options(name="parent", storage_path=str(tmp_path)).remote()
