@@ -52,7 +52,8 @@ class Pairs(Growing):
     def migrate(cls, old: dict[str, Any]) -> Pairs:
         pairs = cls()
         pairs.pairs = [(name, (count // 2, count - count // 2)) for name, count in old["counts"].items()]
-        pairs.parts, pairs.upgrades = old["parts"], old["upgrades"] + 1
+        # An upgrade refuses a computation that the previous migration also has, so this one is spelled differently.
+        pairs.parts, pairs.upgrades = old["parts"], 1 + old["upgrades"]
         return pairs
 
     def add(self, name: str) -> int:
