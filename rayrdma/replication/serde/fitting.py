@@ -135,7 +135,7 @@ def _misfit_of(part: Any, change: _Change) -> str:
     lost = [name for name in change.removed if name in present or not hasattr(part, "__dict__")]
     if missing and lost:
         return (
-            f"{kind} would lose the values of {lost[0]} if {missing[0]} is its new name; set {missing[0]} in migrate or "
-            f"in {kind}.__setstate__, or remove the one and add the other in separate upgrades"
+            f"{kind} would lose the values of {lost[0]} if {missing[0]} is its new name; set {missing[0]} in migrate "
+            f"or in {kind}.__setstate__, or remove the one and add the other in separate upgrades"
         )
     return ""
