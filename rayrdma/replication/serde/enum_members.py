@@ -79,7 +79,7 @@ def join_flags(cls: type[Flag], flags: list[Flag], unnamed_bits: int) -> Flag:
 def convert_member(member: Enum, cls: Any) -> Any:
     """Return the member of another version of a script's Enum that stands for ``member``."""
     reduced = reduce_member(member)
-    function, arguments = (None, ()) if reduced is NotImplemented else reduced
+    function, arguments = (None, []) if reduced is NotImplemented else reduced
     if function is join_flags:
         return join_flags(cls, [convert_member(flag, cls) for flag in arguments[1]], arguments[2])
     for name, each in members_with_aliases(type(member)).items():  # the other version may know it by an alias
