@@ -222,4 +222,8 @@ def _attribute(owner: Any, name: str) -> Any:
 
 def _is_computed(value: Any) -> bool:
     """Return whether only running code would show a value's attributes."""
-    return isinstance(value, property | cached_property) or (type(value) is ModuleType and "__getattr__" in vars(value))
+    if type(value) is ModuleType:
+        return "__getattr__" in vars(value)
+    # An actor's handle caches the methods that were used, and its copy starts without them.
+    is_handle = getattr_static(type(value), "_actor_id", None) is not None
+    return is_handle or isinstance(value, property | cached_property)

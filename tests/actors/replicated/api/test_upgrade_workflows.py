@@ -286,3 +286,29 @@ def test_a_restart_waits_for_a_batch_in_a_parameter_unless_it_keeps_that(world, 
     batcher.put(1)
     with pytest.raises(rayrdma.UsageError, match="in the middle of a round") if is_lost else nullcontext():
         batcher.upgrade(Edited, timeout=1, restart=[start])
+
+
+@pytest.mark.parametrize("is_named", [False, True])
+def test_a_workflow_that_has_used_a_handle_allows_an_upgrade(world, is_named):
+    def version(number):
+        class Shop:
+            def __init__(self, ledger):
+                self.ledger, self.approved = ledger, asyncio.Event()
+
+            async def order(self):
+                await self.ledger.ping.remote()
+                await self.approved.wait()
+                return await self.ledger.ping.remote()
+
+            def approve(self):
+                self.approved.set()
+                return number
+
+        return Shop
+
+    ledger = rayrdma.replicated(Second).options(name="ledger" if is_named else None).remote()
+    shop = rayrdma.replicated(version(1)).remote(ledger)
+    waiting = shop.order.remote()
+    time.sleep(2)
+    shop.upgrade(version(2))
+    assert (shop.approve(), ray.get(waiting)) == (2, "pong")
