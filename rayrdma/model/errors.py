@@ -32,6 +32,13 @@ class UsageError(RayrdmaError, ValueError):
     exit_code = 64
 
 
+def require_flags(**flags: object) -> None:
+    """Raise UsageError unless each argument is a `bool`. A string such as "false" would otherwise count as true."""
+    for name, value in flags.items():
+        if not isinstance(value, bool):
+            raise UsageError(f"{name} must be True or False, not {value!r:.80}")
+
+
 def require_integer(number: Any, what: str, least: int | None = None) -> int:
     """Validate an integer argument and return it as an `int`. NumPy integers are accepted.
 

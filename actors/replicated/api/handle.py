@@ -51,7 +51,7 @@ from rayrdma.actors.replicated.spec.arguments import pack_checked_arguments
 from rayrdma.actors.replicated.spec.names import NAMESPACE_SEPARATOR, check_actor_name
 from rayrdma.actors.replicated.spec.ray_options import check_call_options
 from rayrdma.actors.replicated.spec.status import Status
-from rayrdma.model.errors import UsageError
+from rayrdma.model.errors import UsageError, require_flags
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.coroutines.named_calls import id_options
 from rayrdma.replication.state_machine.context import forbid_in_method, in_released_command, in_replicated_method
@@ -626,6 +626,7 @@ def _name_in_message(name: str, namespace: str | None) -> str:
 
 
 def _look_up(name: str, namespace: str | None, storage_path: str | Path | None, take_over: bool = False) -> Handle:
+    require_flags(take_over=take_over)
     # An actor that is already running may need new storage credentials after a key rotation.
     share_credentials(storage_path)
     ref = find_or_restore(name, namespace, storage_path, take_over)

@@ -23,7 +23,7 @@ from rayrdma.actors.replicated.outside.step_context import forbid_own_actor
 from rayrdma.actors.replicated.replica.blocked_leader import RunningCall
 from rayrdma.actors.replicated.spec.lost_names import forget_name
 from rayrdma.actors.replicated.spec.names import full_name
-from rayrdma.model.errors import UsageError
+from rayrdma.model.errors import UsageError, require_flags
 from rayrdma.replication.consensus.interface import SHOW_CALLS, SHOW_STATE, TICK
 from rayrdma.replication.coroutines.named_calls import MAX_ID_CHARS, MAX_KEEP_S
 from rayrdma.replication.coroutines.protocol import ForgetCalls, Tick, results_poll
@@ -172,6 +172,7 @@ def cancel_call(actor: Handle | str, call_id: str, *, force: bool = False, timeo
     Raises:
         UnknownCall: the actor has no such call, or a blocking call has ended too soon to tell whether it took effect.
     """
+    require_flags(force=force)
     reader = _Reader(actor, timeout)
     try:
         return _cancel_through_log(reader, call_id, force, timeout)
@@ -288,6 +289,7 @@ def stop_actor(actor: Handle | str, *, delete: bool = False) -> str:
     Returns:
         The place in which the actor's data remain; empty if there is none.
     """
+    require_flags(delete=delete)
     if isinstance(actor, str) and _free_lost_name(actor):
         return ""
     handle = _handle_of(actor)
@@ -295,7 +297,7 @@ def stop_actor(actor: Handle | str, *, delete: bool = False) -> str:
         # A job without the storage path may have taken the name while the pool was not running. Stop that actor.
         handle = Handle(find_unstored(handle._info.name) or handle._info)
     storage = handle._spec.storage
-    Handle.stop(handle, delete=bool(delete))
+    Handle.stop(handle, delete=delete)
     return "" if delete or storage is None else storage.display_path
 
 

@@ -32,7 +32,7 @@ from rayrdma.actors.replicated.directory.recovery import router_for
 from rayrdma.actors.replicated.node.errors import ActorStopped
 from rayrdma.actors.replicated.spec.limits import shape_for
 from rayrdma.actors.replicated.spec.settings import Settings
-from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.model.errors import EnvironmentProblem, UsageError, require_flags
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import UPGRADE
 from rayrdma.replication.coroutines.upgrade import CannotRunAgain, CarryOver, MidRound
@@ -68,6 +68,7 @@ def upgrade_actor(
         let_finish, restart: as in `CarryOver`.
         interrupt: the opposite of `CarryOver.between_rounds`.
     """
+    require_flags(let_finish=let_finish, interrupt=interrupt)
     ref = (current := router.locate()).ref
     ref.require_gateways()
     if cls is None:
@@ -81,7 +82,7 @@ def upgrade_actor(
         raise UsageError(f"{cls.__name__} has no public method, so {ref.name!r} could no longer be called. Add one.")
     check_supports_event_loop(cls, ref.spec.is_pool or isinstance(ref, PooledRef), ref.spec.atomic)
     check_deadlines(cls)
-    options = CarryOver("", bool(let_finish), _task_labels(restart), between_rounds=not interrupt)
+    options = CarryOver("", let_finish, _task_labels(restart), between_rounds=not interrupt)
     upgrade = partial(_upgrade_under_lock, cls, methods, options, timeout)
     if not ref.spec.is_pool:
         _check_same_options(cls, settings, ref)

@@ -10,7 +10,7 @@ from rayrdma.actors.replicated.caller.lost_actors import ACTOR_GONE_ERRORS
 from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef, find_running_actor
 from rayrdma.actors.replicated.caller.refs.ray_actors import SHUTDOWN_TIMEOUT_S, gateways_of, hosts_leader
 from rayrdma.actors.replicated.hosting.last_snapshot import store_snapshot
-from rayrdma.model.errors import UsageError
+from rayrdma.model.errors import UsageError, require_flags
 
 
 def keeps_data(ref: ActorRef, delete: bool | None, keep_history: bool) -> bool:
@@ -19,8 +19,7 @@ def keeps_data(ref: ActorRef, delete: bool | None, keep_history: bool) -> bool:
     Raises:
         UsageError: the arguments are invalid, or leave open what happens to stored data.
     """
-    if not (delete is None or isinstance(delete, bool)):  # a string such as "false" would delete the data
-        raise UsageError(f"delete must be True or False, not {delete!r:.80}")
+    require_flags(delete=False if delete is None else delete, keep_history=keep_history)
     if keep_history and delete is not None:
         raise UsageError("keep_history=True ends the actor but leaves its files; pass either it or delete")
     if ref.spec.storage is None or keep_history:

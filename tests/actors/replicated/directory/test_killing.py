@@ -103,3 +103,22 @@ def test_the_other_ways_to_stop_keep_stored_data(world):
         stop()
         assert not running_actor_names()
     assert tally.add() == 3
+
+
+DESTRUCTIVE_FLAGS = {
+    "stop": lambda tally, flag: tally.stop(delete=flag),
+    "stop_actor": lambda tally, flag: rayrdma.stop_actor("tally", delete=flag),
+    "keep_history": lambda tally, flag: tally.stop(keep_history=flag),
+    "take_over": lambda tally, flag: rayrdma.get_actor("tally", take_over=flag),
+    "interrupt": lambda tally, flag: tally.upgrade(Tally, interrupt=flag),
+    "let_finish": lambda tally, flag: tally.upgrade(Tally, let_finish=flag),
+    "force": lambda tally, flag: rayrdma.cancel_call(tally, "id", force=flag),
+}
+
+
+def test_a_destructive_flag_must_be_a_bool(world):
+    tally = Tally.options(name="tally", storage_path=world.disk.path).remote()
+    for count, call in enumerate(DESTRUCTIVE_FLAGS.values(), start=1):
+        with pytest.raises(rayrdma.UsageError, match="must be True or False, not 'false'"):
+            call(tally, "false")
+        assert tally.add() == count
