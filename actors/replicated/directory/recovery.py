@@ -34,7 +34,7 @@ from rayrdma.actors.replicated.directory.create import leave_pool_for_modules
 from rayrdma.actors.replicated.directory.durability import is_stored_at, other_storage_error
 from rayrdma.actors.replicated.directory.lookup import find_or_restore, find_receiver, receiver_of
 from rayrdma.actors.replicated.directory.pool_registry import POOL_GONE_ERRORS, filter_pool_names, refresh_cached_pool
-from rayrdma.actors.replicated.node.errors import ActorStopped, MajorityLost
+from rayrdma.actors.replicated.node.errors import ActorStopped, MajorityLost, unstored_advice
 from rayrdma.actors.replicated.persistence.pool_replay import MAX_LISTED_NAMES, format_name_list
 from rayrdma.actors.replicated.persistence.records import read_description
 from rayrdma.actors.replicated.persistence.storage_config import was_taken_over
@@ -86,8 +86,7 @@ def _restore(ref: ActorRef, error: Exception) -> ActorRef:
     close_sessions_of_stopped_actors()
     if ref.spec.storage is None:
         if isinstance(error, ActorStopped) and ref.spec.namespace is None and not ref.spec.is_pool:
-            advice = "create a new actor (surviving a cluster restart takes a name and storage)"
-            raise ActorStopped(error.why, advice) from None  # the usual advice needs a name
+            raise ActorStopped(error.why, unstored_advice(ref.name)) from None  # the usual advice needs a name
         raise error
     _require_ray(ref, error)
     head().wait_until_reachable()

@@ -34,6 +34,11 @@ class ActorStopped(EnvironmentProblem, ActorDiedError):  # type: ignore[misc]
         self.why, self.error_msg = why, f"{why}; {advice}"
 
 
+def unstored_advice(name: str) -> str:
+    """Return the advice for an `ActorStopped` of an actor without storage, whose handle a stored one may have kept."""
+    return f"create a new actor in place of {name!r}, which had no storage (that takes a name and a storage path)"
+
+
 class DirectoryGone(ActorStopped):
     """This node no longer has its part of the log: the actor was stopped or has moved, or /dev/shm was emptied.
 

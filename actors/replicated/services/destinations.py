@@ -15,7 +15,7 @@ from ray.exceptions import GetTimeoutError
 from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
 from rayrdma.actors.replicated.caller.sessions.blocking import result
 from rayrdma.actors.replicated.caller.sessions.session_pool import SessionPool
-from rayrdma.actors.replicated.node.errors import ActorStopped
+from rayrdma.actors.replicated.node.errors import ActorStopped, unstored_advice
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
@@ -151,7 +151,7 @@ class ReceiverCache:
         except ValueError as missing:
             raise EnvironmentProblem(str(missing)) from None
         if ref is None:
-            return ActorStopped()
+            return ActorStopped() if receiver.storage_path else ActorStopped(advice=unstored_advice(receiver.name))
         # A primitive, such as a `Queue`, is a client class whose methods differ from those of the actor behind it.
         # Only a handle can translate them, and a name cannot.
         if not receiver.origin and ref.spec.is_primitive and receiver.storage_path != NAMED_BY_HANDLE:

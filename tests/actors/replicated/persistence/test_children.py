@@ -1,6 +1,7 @@
 """The actors that a stored actor's constructor creates are stored with it."""
 
 import pytest
+from ray.exceptions import ActorDiedError
 
 import rayrdma
 from tests.simulated import restart_cluster
@@ -46,3 +47,18 @@ def test_other_unnamed_actors_are_not_stored(world):
     opted_out = Parent.options(name="parent").remote(lambda: Tally.options(storage_path="").remote())
     for actor in opted_out.handle(), Parent.remote(CHILDREN["unnamed"]).handle(), Tally.remote():
         assert not actor.status().storage
+
+
+@pytest.mark.parametrize("options", [{}, {"name": "other"}, {"pool": "others"}], ids=str)
+def test_the_kept_handle_of_an_actor_without_storage_raises_after_a_restart(world, options):
+    other = Tally.options(**options).remote()
+    parent = Parent.options(name="parent", storage_path=world.disk.path).remote(lambda: other)
+    table = rayrdma.Dict("table", storage_path=world.disk.path)
+    table["other"] = other
+    restart_cluster(world)
+    Tally.options(**options).remote()
+    with pytest.raises(ActorDiedError, match=r"in place of '(other|Tally-\w+)', which had no storage"):
+        parent.add()
+    for kept in parent.handle(), table["other"]:
+        with pytest.raises(ActorDiedError, match="create it again" if "name" in options else "had no storage"):
+            kept.add()
