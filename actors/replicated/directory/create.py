@@ -19,7 +19,7 @@ from rayrdma.actors.ray_support.nodes import actor_names, this_job
 from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef, find_running_actor
 from rayrdma.actors.replicated.caller.refs.exit_snapshots import snapshot_at_exit
 from rayrdma.actors.replicated.caller.refs.pooled_ref import PooledRef, PoolRef, pool_of
-from rayrdma.actors.replicated.directory.durability import require_options, require_storage
+from rayrdma.actors.replicated.directory.durability import check_not_stored, require_options, require_storage
 from rayrdma.actors.replicated.directory.lookup import DIRECTORY, check_not_lost, find_pooled, open_pool
 from rayrdma.actors.replicated.directory.name_lock import ConstructionLock, MoveLock, NameLock, NameLockLost
 from rayrdma.actors.replicated.directory.pool_registry import (
@@ -107,6 +107,15 @@ def _lock_unless_held(name: str, held: NameLock | None) -> contextlib.AbstractCo
     return NameLock(name) if held is None else contextlib.nullcontext(held)
 
 
+def _prepare_name(name: str, storage: Storage | None, meant_to_end: bool, pool: str = "") -> None:
+    """Check that a new actor may take a full name under which none is running, and record if it needs no storage."""
+    check_not_lost(name)
+    if meant_to_end:
+        record_meant_to_end(name)
+    elif storage is None:
+        check_not_stored(name, pool)
+
+
 def create_pooled(
     name: str, request: NewMember, get_if_exists: bool, meant_to_end: bool, held: ConstructionLock | None = None
 ) -> ActorRef | None:
@@ -135,9 +144,7 @@ def create_pooled(
             if is_stand_alone:
                 return None
             if is_named and found is None:
-                check_not_lost(record.name)
-                if meant_to_end:
-                    record_meant_to_end(record.name)
+                _prepare_name(record.name, request.storage, meant_to_end, request.pool)
             ref = None
             try:
                 ref = (
@@ -237,9 +244,7 @@ def create_stand_alone(
             if (found := touch_member(find_pooled(qualified_name, name, spec.storage)[0])) is not None:
                 return accept_existing(found, spec.kind, spec.storage, get_if_exists)
             if qualified_name not in actor_names():
-                check_not_lost(qualified_name)
-                if meant_to_end:
-                    record_meant_to_end(qualified_name)
+                _prepare_name(qualified_name, spec.storage, meant_to_end)
             lock.check()
             ref = create_actor(name, spec, DIRECTORY, get_if_exists, meant_to_end)
             require_storage(ref, spec.storage)  # a restore takes no lock, so it may have started the actor first

@@ -11,6 +11,7 @@ import os
 from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
 
+from rayrdma.actors.ray_support.nodes import actor_names
 from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef, find_running_actor
 from rayrdma.actors.replicated.caller.refs.pooled_ref import pool_of
 from rayrdma.actors.replicated.directory.pool_registry import POOL_GONE_ERRORS, find_in_pool, pool_ray_name
@@ -22,7 +23,7 @@ from rayrdma.actors.replicated.persistence.pool_replay import (
 )
 from rayrdma.actors.replicated.persistence.storage_config import job_storage, resolve_storage
 from rayrdma.actors.replicated.spec.actor_spec import Storage
-from rayrdma.actors.replicated.spec.lost_names import is_meant_to_end
+from rayrdma.actors.replicated.spec.lost_names import is_meant_to_end, last_storage
 from rayrdma.model.errors import UsageError
 from rayrdma.process_state import per_process_cache
 from rayrdma.storage.files import local_path, open_storage_files
@@ -64,6 +65,26 @@ def require_any_storage(ref: ActorRef, storage_path: str | Path | None) -> None:
         return
     if storage_path or not (ref.spec.is_pool or ref.spec.namespace is None or is_meant_to_end(ref.name)):
         raise other_storage_error(ref, wanted)
+
+
+def check_not_stored(name: str, pool: str = "") -> None:
+    """Raise UsageError if a new actor without storage would hide one that this cluster has stored, and then ended.
+
+    Args:
+        pool: the pool that the new actor would be in. A job that lacks only the storage path names the same one.
+    """
+    found = last_storage(name)
+    if found is None or not is_stored(found.place):
+        found = last_storage(POOL_NAME_PREFIX + pool) if pool else None
+        # The caller has already searched the running pools.
+        if found is None or pool_ray_name(pool, found) in actor_names():
+            return
+        if name not in cached_member_classes(found.place):
+            return
+    raise DurabilityMismatch(
+        f"{name!r} is stored in {_shown(found)}, but this job has no storage path; "
+        'give every job the same one, or pass storage_path="" to create another actor without storage'
+    )
 
 
 def check_found(ref: ActorRef, wanted: Storage) -> None:

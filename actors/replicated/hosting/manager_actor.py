@@ -80,7 +80,7 @@ from rayrdma.actors.replicated.spec.actor_spec import (
     OwnedElsewhere,
     VerbsUnavailable,
 )
-from rayrdma.actors.replicated.spec.lost_names import forget_log, record_log
+from rayrdma.actors.replicated.spec.lost_names import forget_log, forget_storage, record_log
 from rayrdma.actors.replicated.spec.spec_store import SpecKey, delete_spec, load_spec
 from rayrdma.actors.replicated.spec.status import Status
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
@@ -480,6 +480,7 @@ class ActorManager(Gateway):
         self._release_resources()
         if self._spec.storage is not None:
             end_epoch(self._spec.storage, self._spec.origin)
+            forget_storage(self._spec.storage.name)
 
     @ray_method(concurrency_group=CALLS_GROUP)  # type: ignore[untyped-decorator]
     def may_have_finalizers(self) -> bool:

@@ -1,6 +1,8 @@
-"""Remembers the names of running actors without storage, so that a lost one is not replaced by an empty one unnoticed.
+"""Remembers the names of a cluster's actors, so that one that is not running is not replaced by an empty one unnoticed.
 
-Ray's key-value store has a record for each such name, and a marker for each such log. A deliberate end deletes them. So
+For a stored actor or pool, Ray's key-value store has its path until its data is deleted.
+
+For actors without storage, it has a record for each name, and a marker for each log. A deliberate end deletes them. So
 if a name is free although its record and its log's marker exist, the actor was lost by accident. The marker lets a pool
 be stopped without a request for each of its actors.
 
@@ -13,7 +15,7 @@ import msgspec
 from ray.experimental.internal_kv import _internal_kv_del, _internal_kv_get, _internal_kv_put
 
 from rayrdma.actors.ray_support.nodes import NAMESPACE
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
+from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, Storage
 from rayrdma.model.regions import ENCODE, Record
 
 
@@ -32,8 +34,10 @@ class NameRecord(Record, frozen=True):
 
 
 def record_log(name: str, spec: ActorSpec) -> None:
-    """Record that a stand-alone actor or a pool has started. A stored or unnamed actor needs no record."""
-    if _is_recorded(spec):
+    """Record that a stand-alone actor or a pool has started. An unnamed actor needs no record."""
+    if spec.storage is not None:
+        _internal_kv_put(_path_key(spec.storage.name), spec.storage.place.encode(), namespace=NAMESPACE)
+    elif _is_recorded(spec):
         _internal_kv_put(_log_key(spec.birth), b"", namespace=NAMESPACE)
         if not spec.is_pool:
             record_name(name, NameRecord(spec.origin, name, spec.birth))
@@ -75,6 +79,17 @@ def unended_actor(name: str) -> NameRecord | None:
     return record
 
 
+def last_storage(name: str) -> Storage | None:
+    """Return where this cluster last stored the stand-alone actor or the pool of a stored name, if it has."""
+    place = _internal_kv_get(_path_key(name), namespace=NAMESPACE)
+    return None if place is None else Storage(name, place.decode())
+
+
+def forget_storage(name: str) -> None:
+    """Record that the data of a stand-alone actor or a pool has been deleted."""
+    _internal_kv_del(_path_key(name), namespace=NAMESPACE)
+
+
 def _is_recorded(spec: ActorSpec) -> bool:
     return spec.storage is None and (spec.is_pool or spec.namespace is not None)
 
@@ -90,6 +105,10 @@ def _name_key(name: str) -> bytes:
 
 def _intent_key(name: str) -> bytes:
     return b"unstored on purpose " + name.encode()
+
+
+def _path_key(name: str) -> bytes:
+    return b"path of stored name " + name.encode()
 
 
 def _log_key(instance_id: str) -> bytes:

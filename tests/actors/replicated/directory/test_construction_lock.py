@@ -43,7 +43,7 @@ def test_a_named_member_takes_one_lock_and_one_lookup(world):
     Tally.options(name="second", pool="pool").remote()
     # The head is asked for the job's storage path, the lock, the running actors, and whether the name was lost.
     # Finally it records the name, and releases the lock.
-    assert trips == ["head", "head", "head", FIND_MEMBER, "head", CREATE_MEMBER, "head", "head"]
+    assert trips == ["head", "head", "head", FIND_MEMBER, "head", "head", "head", CREATE_MEMBER, "head", "head"]
 
 
 @POOLED_OR_NOT

@@ -149,3 +149,21 @@ def test_two_jobs_create_one_name_at_once(world, pool, delay_s, rival):
     assert acknowledged or other
     restart_cluster(world)
     assert tally(pool, storage_path=path).get() >= acknowledged
+
+
+@pytest.mark.parametrize(("pool", "loses_node"), [(None, False), ("shop", False), (None, True), ("shop", True)])
+def test_a_job_without_the_path_cannot_take_a_name_that_this_cluster_has_stored(world, pool, loses_node):
+    stored = tally(pool, storage_path=world.disk.path)
+    assert stored.add() == 1
+    if loses_node:
+        world.host.wipe(world.kernel.nodes[0])
+        time.sleep(30)
+    else:
+        rayrdma.stop_actor(stored.status().pool or "tally")
+    with pytest.raises(UsageError, match=r"^'tally' is stored in .*, but this job has no storage path; give"):
+        tally(pool)
+    Tally.options(name="other", pool=pool).remote()
+    tally(pool, storage_path="").stop()
+    assert tally(pool, storage_path=world.disk.path).add() == 2
+    stored.stop(delete=True)
+    assert tally(pool).get() == 0
