@@ -10,7 +10,7 @@ from rayrdma.replication.consensus.entries import MemorySet
 from rayrdma.replication.consensus.interface import REFUSE, TRANSACTION, CodeUnavailable, Moment
 from rayrdma.replication.consensus.sessions import Sessions
 from rayrdma.replication.lifecycle.replay import read_stored_batch
-from rayrdma.replication.pools.member_record import MemberRecord
+from rayrdma.replication.pools.member_record import MemberRecord, PooledClass
 from rayrdma.replication.pools.pool_machine import EMPTY_POOL_SNAPSHOT, Pool
 from rayrdma.replication.serde.values import dump
 from rayrdma.storage.journal import StoredState
@@ -22,6 +22,10 @@ class _ListedPool(Pool):
     def call(self, method: str, arguments: bytes, moment: Moment) -> bytes:
         # Neither changes the list of members, and loading a refusal's exception could import the user's modules.
         return dump(None, "the result") if method in (TRANSACTION, REFUSE) else super().call(method, arguments, moment)
+
+    def add(self, record: MemberRecord, pooled: PooledClass) -> None:
+        record.watched = True  # otherwise the pool would load a new primitive at once
+        super().add(record, pooled)
 
     def call_member(self, record: MemberRecord, method: str, arguments: bytes, moment: Moment) -> bytes:
         record.used = moment.time_ns

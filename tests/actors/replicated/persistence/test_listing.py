@@ -32,12 +32,13 @@ def test_a_listing_finds_the_members_of_a_pool_and_loads_no_actor(world, monkeyp
     for actor in actors.values():
         actor.insert(1)
     rayrdma.stop_actor(actors["stopped"], delete=True)
+    rayrdma.Dict("table", storage_path=path, pool="books")["key"] = 1
     world.lose_power()
     monkeypatch.setattr(ActorMachine, "__init__", None)
     found = [
         (each.name, each.trouble) for place in list_actor_paths(path) for each in backups._check_stored_actor(place)
     ]
-    assert sorted(found) == [("alone", ""), ("kept", ""), ("rayrdma.pool.books", "")]
+    assert sorted(found) == [("alone", ""), ("kept", ""), ("rayrdma.pool.books", ""), ("table", "")]
 
 
 def send_from_a_check(address):
