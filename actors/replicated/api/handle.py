@@ -34,10 +34,18 @@ from rayrdma.actors.replicated.code.class_inspection import Returns, check_metho
 from rayrdma.actors.replicated.code.importer import hosted_actors
 from rayrdma.actors.replicated.code.ray_guard import SkippedCall
 from rayrdma.actors.replicated.code.shipped_modules import absent_actors, imports_for_actor, running_imports
+from rayrdma.actors.replicated.directory.children import read_children, store_children
 from rayrdma.actors.replicated.directory.durability import require_any_storage
 from rayrdma.actors.replicated.directory.history import protect_history
 from rayrdma.actors.replicated.directory.killing import end_actor, keeps_data
-from rayrdma.actors.replicated.directory.lookup import NamedActor, find_or_restore, receiver_of, stop_stand_alone_copy
+from rayrdma.actors.replicated.directory.lookup import (
+    NamedActor,
+    find_or_restore,
+    find_receiver,
+    receiver_of,
+    stop_stand_alone_copy,
+)
+from rayrdma.actors.replicated.directory.ray_client import run_in_cluster
 from rayrdma.actors.replicated.directory.ray_proxy import hook_ray_kill, publish_proxy, withdraw_proxy
 from rayrdma.actors.replicated.directory.recovery import router_for
 from rayrdma.actors.replicated.node.shared_credentials import hide_credentials, share_credentials
@@ -46,7 +54,7 @@ from rayrdma.actors.replicated.outside.context import outside_method
 from rayrdma.actors.replicated.outside.step_context import forbid_own_actor
 from rayrdma.actors.replicated.persistence.pool_replay import POOL_NAME_PREFIX
 from rayrdma.actors.replicated.services.destinations import NAMED_BY_HANDLE
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
+from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, OwnedElsewhere
 from rayrdma.actors.replicated.spec.arguments import pack_checked_arguments
 from rayrdma.actors.replicated.spec.names import NAMESPACE_SEPARATOR, check_actor_name
 from rayrdma.actors.replicated.spec.ray_options import check_call_options
@@ -230,7 +238,8 @@ class Handle(Generic[T_co]):
 
         Args:
             delete: whether to delete a stored actor's data and history, which you must say for such an actor. If False,
-                only its processes end, as with ``ray.kill``, and its next use restores it.
+                only its processes end, as with ``ray.kill``, and its next use restores it. If True, the unnamed actors
+                that its constructor has created are deleted too. For those, True is the default.
             keep_history: end a stored actor, but leave its files, so that ``rayrdma backup --at`` can undo a rollback.
                 If True, the finalizers do not run. The files are protected for ``keep`` seconds, and at least a day.
                 After that, they are deleted when an actor or pool of that name next starts or stops.
@@ -260,7 +269,23 @@ class Handle(Generic[T_co]):
         router.ref.stop(is_graceful=not keep_history)  # an actor that is rolled back does not end
         if is_moving:
             stop_stand_alone_copy(router.ref)
-        return withdraw_proxy(router.ref)
+        withdraw_proxy(router.ref)
+        return None if keep_history else _delete_children(router.ref)
+
+
+def _delete_children(parent: ActorRef) -> None:
+    """Delete the unnamed actors that the constructor of a deleted actor has created."""
+    spec, address = parent.spec, receiver_of(parent)
+    if spec.is_primitive or not can_restore(parent) or not (children := run_in_cluster(read_children, address)):
+        return
+    # A stop does not reach an actor that another cluster has taken over, and that one still needs its children.
+    with contextlib.suppress(OwnedElsewhere):
+        if run_in_cluster(find_receiver, address, spec) is not None:
+            return
+        for child in children:
+            if (ref := run_in_cluster(find_receiver, child, spec)) is not None:
+                Handle.stop(Handle(ref), delete=True)
+        run_in_cluster(store_children, address, [])
 
 
 class DeferredHandle(Handle):

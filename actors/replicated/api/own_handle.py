@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
@@ -12,22 +13,27 @@ from typing import Any
 from rayrdma.actors.replicated.api.handle import Handle, Method
 from rayrdma.actors.replicated.caller.call_router import CallRouter
 from rayrdma.actors.replicated.determinism.current_actor import ATTRIBUTE, NEW_ACTOR, NEW_IDENTITY
+from rayrdma.actors.replicated.directory.children import store_children
 from rayrdma.actors.replicated.directory.lookup import find_or_restore
+from rayrdma.actors.replicated.directory.ray_client import run_in_cluster
 from rayrdma.actors.replicated.directory.ray_proxy import hook_ray_kill
 from rayrdma.actors.replicated.directory.recovery import router_for
 from rayrdma.actors.replicated.node.errors import ActorStopped
 from rayrdma.model.cached import cached_property
-from rayrdma.model.errors import UsageError
+from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.state_machine.context import current_context, forbid_call_in_method, in_replicated_method
 from rayrdma.replication.state_machine.identity import identity_of
 from rayrdma.replication.state_machine.outbox_records import Receiver
 
-_PARENT_STORAGE_PATH: ContextVar[str] = ContextVar("the storage path of the actor being constructed", default="")
+_PARENT: ContextVar[NewActor | None] = ContextVar("the actor whose constructor is running", default=None)
+
+logger = logging.getLogger(__name__)
 
 
-def parent_storage_path() -> str:
-    """Return the storage path of the actor whose constructor is running; empty if it has none, or none is running."""
-    return _PARENT_STORAGE_PATH.get()
+def stored_parent() -> NewActor | None:
+    """Return the actor whose constructor is running, if there is one and it has storage."""
+    parent = _PARENT.get()
+    return parent if parent is not None and parent.storage_path else None
 
 
 class OwnHandle(Handle):
@@ -75,9 +81,15 @@ class OwnHandle(Handle):
 
 
 class NewActor:
-    """The identity of an actor that is being created: its full name, its actor id and its storage path."""
+    """The identity of an actor that is being created: its full name, its actor id and its storage path.
+
+    Attributes:
+        children: the stored actors that its constructor has created without a name.
+    """
 
     def __init__(self, name: str, actor_id: str, storage_path: str) -> None:
+        self.storage_path = storage_path
+        self.children: list[Handle] = []
         self._address = name, actor_id, storage_path
         self._handle: OwnHandle | None = None
 
@@ -89,16 +101,32 @@ class NewActor:
     @contextmanager
     def constructing(self, namespace: str | None) -> Iterator[None]:
         """Give the constructor in the ``with`` block this actor as its ``current_actor``."""
-        name, actor_id, storage_path = self._address
-        path_token = _PARENT_STORAGE_PATH.set(storage_path)
+        name, actor_id, _ = self._address
+        parent_token = _PARENT.set(self)
         token = NEW_ACTOR.set(self._own_handle)
         identity_token = NEW_IDENTITY.set(identity_of(actor_id, name, namespace))
         try:
             yield
+            if self.children:
+                run_in_cluster(store_children, Receiver(*self._address), [each._receiver for each in self.children])
+        except BaseException:
+            self.delete_children()
+            raise
         finally:
             NEW_IDENTITY.reset(identity_token)
             NEW_ACTOR.reset(token)
-            _PARENT_STORAGE_PATH.reset(path_token)
+            _PARENT.reset(parent_token)
+
+    def delete_children(self) -> None:
+        """Delete the children of an actor that will never exist."""
+        try:
+            for child in self.children:
+                Handle.stop(child, delete=True)
+            if self.children:
+                run_in_cluster(store_children, Receiver(*self._address), [])
+            self.children.clear()
+        except EnvironmentProblem as error:  # the creation's own error is the one to raise
+            logger.warning("could not delete the children of %r, which `rayrdma ls` lists: %s", self._address[0], error)
 
     def give_handle_to(self, value: Any) -> None:
         """Store the handle in a new instance, if its constructor has used it or its methods may."""

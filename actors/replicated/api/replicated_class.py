@@ -30,7 +30,7 @@ from rayrdma.actors.replicated.api.options import (
     validated_ttl,
     validated_verify,
 )
-from rayrdma.actors.replicated.api.own_handle import NewActor, parent_storage_path
+from rayrdma.actors.replicated.api.own_handle import NewActor, stored_parent
 from rayrdma.actors.replicated.api.stand_in import ClassStandIn, ray_remote_error
 from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef, find_running_actor
 from rayrdma.actors.replicated.caller.refs.left_running import warn_at_exit
@@ -46,6 +46,7 @@ from rayrdma.actors.replicated.code.concurrency_check import warn_if_methods_wai
 from rayrdma.actors.replicated.code.constructor import construct, construction_loop
 from rayrdma.actors.replicated.code.deadline_check import check_deadlines
 from rayrdma.actors.replicated.common.ray_tasks import get_result
+from rayrdma.actors.replicated.directory.children import new_child_name
 from rayrdma.actors.replicated.directory.create import (
     NewMember,
     accept_existing,
@@ -82,6 +83,7 @@ from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.process_state import per_process
 from rayrdma.replication.consensus.interface import StateTooLarge
+from rayrdma.replication.coroutines.construction import ConstructionLoop
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, pooled_class_key
 from rayrdma.replication.pools.member_table import MAX_MEMBER_BYTES
 from rayrdma.replication.serde.instance import pack_initial_state
@@ -94,8 +96,6 @@ logger = logging.getLogger(__name__)
 
 SMALL_STATE_BYTES = 1 << 16
 """An initial state below this size is accepted without checking how much memory the node has free."""
-CHILD_NAME_BYTES = 8
-"""The random bytes in the name of a stored actor's unnamed child. It must differ from all names in the storage."""
 _warned_classes: set[type] = per_process(set)
 """The classes for which this process has already warned that an actor runs a different version."""
 
@@ -273,23 +273,25 @@ class ReplicatedClass(ClassStandIn[T_co]):
             )
         if self._name:
             record_present(self._name, self._namespace)
-        return self._as_child()._get_or_create(args, kwargs)
+        if (parent := stored_parent()) is None or self._storage_path == "":
+            return self._get_or_create(args, kwargs)
+        child = self._as_child(parent.storage_path)._get_or_create(args, kwargs)
+        if not self._name:
+            parent.children.append(child)
+        return child
 
-    def _as_child(self) -> ReplicatedClass[T_co]:
-        """Return this class with a name and a storage path, if the caller is the constructor of a stored actor.
+    def _as_child(self, path: str) -> ReplicatedClass[T_co]:
+        """Return this class with a name and a storage path, for the constructor of an actor that is stored in ``path``.
 
         The parent's state may hold the new actor's handle, so a restore would otherwise lose a part of that state.
         """
-        if not (path := parent_storage_path()) or self._storage_path == "":
-            return self
         if not self._name:
             if hidden := [name for name, value in self._settings.ray.env_vars.items() if may_be_secret(name, value)]:
                 raise UsageError(
                     f"a stored actor cannot restore its unnamed {self._kind.__name__}, because the value of "
                     f"{hidden[0]} is not stored; set that in the job's env_vars instead, or pass name="
                 )
-            name = f"{self._kind.__name__}-{secrets.token_hex(CHILD_NAME_BYTES)}"
-            return self.options(name=name, storage_path=self._storage_path or path)
+            return self.options(name=new_child_name(self._kind.__name__), storage_path=self._storage_path or path)
         # Other programs look for a named actor in its own or the job's storage path, if there is one.
         return self if resolve_storage(self._name, self._storage_path) else self.options(storage_path=path)
 
@@ -367,9 +369,30 @@ class ReplicatedClass(ClassStandIn[T_co]):
         )
         warn_if_methods_wait(self._kind, self._settings.ray.concurrency)
         check_deadlines(self._kind)
+        run = partial(construct, self._kind, args, kwargs, self._settings.ray.env_vars)
+        try:
+            handle = self._construct_and_create(new, run, name, space, actor_id, storage, lock)
+        # These errors are refusals. After any other, the actor may be stored already, and so needs its children.
+        except ValueError:
+            new.delete_children()
+            raise
+        if handle._origin != actor_id:  # another creator has won
+            new.delete_children()
+        return handle
+
+    def _construct_and_create(
+        self,
+        new: NewActor,
+        run_constructor: Callable[[ConstructionLoop | None], Any],
+        name: str,
+        space: str | None,
+        actor_id: str,
+        storage: Storage | None,
+        lock: ConstructionLock | None,
+    ) -> Handle:
         with construction_loop(self._kind, self._settings.atomic) as loop:
             with new.constructing(space):
-                value = construct(self._kind, args, kwargs, self._settings.ray.env_vars, loop)
+                value = run_constructor(loop)
             new.give_handle_to(value)
             if self._shares:
                 handle = self._create_in_pool(self._shares, value, space, name, actor_id, storage, lock)

@@ -9,6 +9,7 @@ import ray
 from rayrdma.actors.replicated.caller.lost_actors import ACTOR_GONE_ERRORS
 from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef, find_running_actor
 from rayrdma.actors.replicated.caller.refs.ray_actors import SHUTDOWN_TIMEOUT_S, gateways_of, hosts_leader
+from rayrdma.actors.replicated.directory.children import is_child_name
 from rayrdma.actors.replicated.hosting.last_snapshot import store_snapshot
 from rayrdma.model.errors import UsageError, require_flags
 
@@ -25,6 +26,8 @@ def keeps_data(ref: ActorRef, delete: bool | None, keep_history: bool) -> bool:
     if ref.spec.storage is None or keep_history:
         return False
     if delete is None:
+        if is_child_name(ref.name):  # its creator has asked for no storage, and nothing could find it again
+            return False
         keep = "leave it in its pool" if ref.method_suffix else "call stop(delete=False)"
         raise UsageError(f"{ref.name!r} is stored; call stop(delete=True) to delete its data, or {keep} to keep them")
     return not delete

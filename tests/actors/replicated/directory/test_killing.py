@@ -105,6 +105,14 @@ def test_the_other_ways_to_stop_keep_stored_data(world):
     assert tally.add() == 3
 
 
+def test_a_stored_pool_refuses_to_end_one_actor_and_keep_its_data(world):
+    tally = Tally.options(name="tally", pool="pool", storage_path=world.disk.path).remote()
+    for stop in lambda: tally.stop(delete=False), tally.__ray_terminate__.remote:
+        with pytest.raises(rayrdma.UsageError, match="is stored in a pool"):
+            stop()
+    assert tally.add() == 1
+
+
 DESTRUCTIVE_FLAGS = {
     "stop": lambda tally, flag: tally.stop(delete=flag),
     "stop_actor": lambda tally, flag: rayrdma.stop_actor("tally", delete=flag),

@@ -4,6 +4,8 @@ import pytest
 from ray.exceptions import ActorDiedError
 
 import rayrdma
+from rayrdma.actors.replicated.directory.namespaces import running_actor_names
+from rayrdma.actors.replicated.persistence import backups
 from tests.simulated import restart_cluster
 from tests.tally import Tally
 
@@ -62,3 +64,75 @@ def test_the_kept_handle_of_an_actor_without_storage_raises_after_a_restart(worl
     for kept in parent.handle(), table["other"]:
         with pytest.raises(ActorDiedError, match="create it again" if "name" in options else "had no storage"):
             kept.add()
+
+
+def stored_names(world):
+    return [name for name in backups.stored_actor_names(str(world.disk.path)) if not name.startswith("rayrdma.pool.")]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("pool", [None, "parents"])
+@pytest.mark.parametrize("child", CHILDREN)
+def test_unnamed_children_are_deleted_with_their_parent(world, child, pool, restarts):
+    parent = Keeper.options(name="parent", pool=pool, storage_path=world.disk.path).remote(CHILDREN[child])
+    if restarts:
+        restart_cluster(world)
+    parent.stop(delete=True)
+    assert stored_names(world) == ["child"] * (child == "named")
+
+
+@rayrdma.replicated
+class Keeper:
+    def __init__(self, create):
+        self.child = create()
+
+    def handle(self):
+        return self.child
+
+
+def test_a_parent_that_may_return_keeps_its_children_and_so_does_its_deleted_copy(world, tmp_path):
+    path = str(world.disk.path)
+    parent = Parent.options(name="parent", storage_path=path).remote(CHILDREN["unnamed"])
+    assert parent.add() == 1
+    backups.back_up(path, "parent", tmp_path / "backup")
+    backups.restore(path, "copy", tmp_path / "backup")
+    rayrdma.get_actor("copy", storage_path=path).stop(delete=True)
+    parent.stop(delete=False)
+    assert parent.add() == 2
+    child = parent.handle()
+    parent.stop(keep_history=True)
+    assert child.add() == 3
+
+
+@pytest.mark.parametrize("fail", [lambda: 1 / 0, lambda: (n for n in [1])], ids=["raises", "cannot be pickled"])
+def test_a_failed_creation_leaves_no_child(world, fail):
+    with pytest.raises((ZeroDivisionError, rayrdma.UsageError)):
+        Parent.options(name="parent", storage_path=world.disk.path).remote(lambda: (Tally.remote(), fail()))
+    assert (stored_names(world), running_actor_names()) == ([], [])
+
+
+@rayrdma.step
+def stop(actor):
+    actor.stop()
+
+
+@rayrdma.replicated
+class Dismissing:
+    def __init__(self):
+        Tally.remote().stop()
+        self.helper, self.queue = Tally.remote(), rayrdma.Queue()
+
+    def dismiss(self):
+        stop(self.helper)
+
+    def __ray_shutdown__(self):
+        self.queue.shutdown()
+
+
+def test_a_parent_stops_an_unnamed_child_as_it_would_without_storage(world, caplog):
+    parent = Dismissing.options(name="parent", storage_path=world.disk.path).remote()
+    assert len(stored_names(world)) == 3
+    parent.dismiss()
+    assert len(stored_names(world)) == 2
+    parent.stop(delete=True)
+    assert (stored_names(world), caplog.messages) == ([], [])
