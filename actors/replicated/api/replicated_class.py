@@ -11,6 +11,8 @@ import uuid
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import lru_cache, partial
+from importlib import import_module
+from operator import attrgetter
 from pathlib import Path
 from typing import Any, NoReturn, overload
 
@@ -22,6 +24,7 @@ from ray.exceptions import RayActorError
 from rayrdma.actors.ray_support.nodes import first_nodes
 from rayrdma.actors.replicated.api.generics import T_co
 from rayrdma.actors.replicated.api.handle import DeferredHandle, Handle, is_importing, must_defer, record_present
+from rayrdma.actors.replicated.api.hidden_variables import HiddenVariables
 from rayrdma.actors.replicated.api.options import (
     check_pool,
     check_ray_keywords,
@@ -96,6 +99,7 @@ logger = logging.getLogger(__name__)
 
 SMALL_STATE_BYTES = 1 << 16
 """An initial state below this size is accepted without checking how much memory the node has free."""
+HIDDEN_VALUE = "<hidden>"
 _warned_classes: set[type] = per_process(set)
 """The classes for which this process has already warned that an actor runs a different version."""
 
@@ -117,6 +121,7 @@ class ReplicatedClass(ClassStandIn[T_co]):
     # ``Handle[C]`` as ``Handle[ReplicatedClass[type[C]]]``, so `remote` returns that. The mypy plugin unwraps it.
 
     _affinity: NodeAffinity | None = None
+    _hidden_variables: HiddenVariables | None = None  # `_settings` has `HIDDEN_VALUE` in place of each
     # The decorator's values, for an `options` call that gives only a name.
     _default_get_if_exists = False
     _default_namespace: str | None = None
@@ -228,11 +233,42 @@ class ReplicatedClass(ClassStandIn[T_co]):
         given = {option: value for option, value in given.items() if value is not None}
         ray_options["ends_with_job"] = ends_with_job
         configured._settings = apply_ray_options(msgspec.structs.replace(self._settings, **given), ray_options)
+        if ray_options.get("runtime_env") is not None:
+            configured._hide_variables()
         check_pool(configured._shares, configured._settings)
         check_supports_event_loop(self._kind, configured._shares is not None, configured._settings.atomic)
         if configured._shares is not None and configured._affinity is not None:
             raise pool_conflict_error("scheduling_strategy")
         return configured
+
+    def _hide_variables(self) -> None:
+        """Take the values of new ``env_vars`` out of the settings, because an actor's code may refer to this class."""
+        vars(self).pop("_hidden_variables", None)
+        if secret := {name: value for name, value in self._settings.ray.env_vars.items() if may_be_secret(name, value)}:
+            self._hidden_variables = HiddenVariables(self._kind.__name__, secret)
+            self._set_variables(dict.fromkeys(secret, HIDDEN_VALUE))
+
+    def _set_variables(self, values: dict[str, str]) -> None:
+        ray_settings = self._settings.ray.with_env_vars(self._settings.ray.env_vars | values)
+        self._settings = msgspec.structs.replace(self._settings, ray=ray_settings)
+
+    def _with_values(self, hidden: HiddenVariables) -> ReplicatedClass[T_co]:
+        """Return a copy of this class whose settings have the values of its ``env_vars`` again."""
+        names = {name for name, value in self._settings.ray.env_vars.items() if value == HIDDEN_VALUE}
+        if names - (values := hidden.find_values()).keys():
+            # An earlier cluster has pickled this class, but the decorator in its module may still have the values.
+            with contextlib.suppress(ImportError, AttributeError):
+                decorated = attrgetter(self._kind.__qualname__)(import_module(self._kind.__module__))
+                values = hidden.find_values(decorated._hidden_variables.values)
+        if missing := sorted(names - values.keys()):
+            raise EnvironmentProblem(
+                f"this stored copy of {self._kind.__name__} lacks the values of its env_vars {', '.join(missing)}; "
+                "set them in the job's env_vars, or pass them in .options(runtime_env=...)"
+            )
+        complete = copy.copy(self)
+        complete._hidden_variables = None
+        complete._set_variables(values)
+        return complete
 
     def _with_defaults(self, options: Mapping[str, Any]) -> ReplicatedClass[T_co]:
         """Return a copy of this class with the options of Ray that were passed to the decorator."""
@@ -300,6 +336,8 @@ class ReplicatedClass(ClassStandIn[T_co]):
         if in_replicated_method():
             running_machine("replicated actors")  # a release's command gets the error that it got then
             forbid_in_method("create a replicated actor")
+        if self._hidden_variables is not None:
+            return self._with_values(self._hidden_variables)._get_or_create(args, kwargs)
         check_storage_path(self._storage_path)
         if self._settings.call_deadline and not self._shares:
             raise UsageError(

@@ -1,8 +1,10 @@
 """The storage has hashes of an actor's ``env_vars``, but not their values."""
 
+import cloudpickle
 import pytest
 
 import rayrdma
+from rayrdma.actors.replicated.api import hidden_variables
 from rayrdma.actors.replicated.directory.recovery import restore_all
 from rayrdma.actors.replicated.persistence import ownership
 from rayrdma.actors.replicated.persistence.pool_replay import read_stored_state
@@ -94,3 +96,46 @@ def test_an_unnamed_child_cannot_have_variables_of_its_own(world, tmp_path):
 
     with pytest.raises(rayrdma.UsageError, match=r"cannot restore its unnamed Accounts, .* PASSWORD .* name="):
         rayrdma.replicated(Parent).options(name="parent", storage_path=str(tmp_path)).remote()
+
+
+@rayrdma.replicated(runtime_env={"env_vars": {"PASSWORD": "top-" + "secret".lower()}})
+class Vault(Accounts):
+    pass
+
+
+@rayrdma.step
+def read_password(cls):
+    return (cls or Vault).remote().password()
+
+
+@rayrdma.replicated
+class Bank:
+    def __init__(self, cls=None):
+        self.cls = cls
+
+    def password(self):
+        return read_password(self.cls)
+
+
+@pytest.mark.parametrize("cls", [None, Vault], ids=["code", "state"])
+def test_a_class_that_an_actor_refers_to_keeps_its_values_out_of_the_storage(world, tmp_path, cls):
+    bank = Bank.options(name="bank", storage_path=str(tmp_path)).remote(cls)
+    assert bank.password() == "top-secret"
+    stored = read_stored_state(next(iter(list_actor_paths(tmp_path))))
+    assert b"top-secret" not in bytes(stored.state)
+    assert b"top-secret" not in cloudpickle.dumps(Vault)
+
+
+def test_a_copy_of_a_class_finds_its_values_in_the_cluster_or_its_module_or_is_refused(world):
+    other = Vault.options(runtime_env={"env_vars": {"PASSWORD": "other"}})
+    pickles = [cloudpickle.dumps(cls) for cls in (Vault, other)]
+
+    def password(pickled):
+        hidden_variables._pickled_values.clear()
+        return cloudpickle.loads(pickled).remote().password()
+
+    assert [*map(password, pickles)] == ["top-secret", "other"]
+    restart_cluster(world)
+    assert password(pickles[0]) == "top-secret"
+    with pytest.raises(rayrdma.EnvironmentProblem, match="copy of Vault lacks the values of its env_vars PASSWORD"):
+        password(pickles[1])
