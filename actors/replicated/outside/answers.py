@@ -9,6 +9,7 @@ from typing import Any
 import ray
 from ray.exceptions import GetTimeoutError, LocalRayletDiedError, RayError, RayTaskError
 
+from rayrdma.actors.replicated.outside.error_secrets import MaskedError
 from rayrdma.replication.serde.array_arguments import RESULT_REDUCERS
 from rayrdma.replication.serde.calls import pack_exception, unpack
 from rayrdma.replication.serde.inputs import with_inputs
@@ -56,10 +57,13 @@ def pack_results(refs: Sequence[ray.ObjectRef], timeout: float | None) -> bytes:
 
 def failure(error: BaseException) -> bytes:
     """Return the answer of a call that has failed."""
-    if isinstance(error, RayTaskError) and error.cause is not None and not is_plain(error.cause):
-        cause = load_own(dump(plain_error(error.cause), "the error"))
-        # An error that also has its cause's class keeps the task's traceback only in its text.
-        error = RayTaskError("a task", str(error), cause).as_instanceof_cause()
+    if isinstance(error, RayTaskError) and error.cause is not None:
+        masked = MaskedError(error.cause)
+        text = masked.mask(str(error))
+        if masked.error is not error.cause or text != str(error) or not is_plain(error.cause):
+            cause = load_own(dump(plain_error(masked.error), "the error"))
+            # An error that also has its cause's class keeps the task's traceback only in its text.
+            error = RayTaskError("a task", text, cause).as_instanceof_cause()
     return pack_exception(error.with_traceback(None))
 
 

@@ -6,6 +6,7 @@ import inspect
 import traceback
 from typing import Any
 
+from rayrdma.actors.replicated.outside.error_secrets import MaskedError, mask_text
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.blobs.blob import NewBlob
 from rayrdma.replication.serde.array_arguments import RESULT_REDUCERS
@@ -49,7 +50,7 @@ def pack_error(name: str, error: BaseException) -> bytes:
     try:
         return _pack_with_traceback(name, error)
     except Exception:  # its class has a hook that raises, such as a __getattr__ that looks into a dict
-        return pack_exception(MethodError(error_text(error)))
+        return pack_exception(MethodError(mask_text(error_text(error))))
 
 
 def _pack_with_traceback(name: str, error: BaseException) -> bytes:
@@ -62,8 +63,9 @@ def _pack_with_traceback(name: str, error: BaseException) -> bytes:
     note = f"{STEP_HEADING}{name}:\n{lines}".rstrip()
     if not isinstance(error, Exception):  # in the method, it would be taken for a signal or a cancellation
         error = RuntimeError(f"the step {name} raised {error!r}")
-    text = error_text(error)
-    noted = Reduced(with_note, plain_error(error), note)
+    masked = MaskedError(error)
+    text = masked.mask(error_text(masked.error))
+    noted = Reduced(with_note, plain_error(masked.error), masked.mask(note))
     return dump(Raised(text, dump(noted, text)), text)
 
 

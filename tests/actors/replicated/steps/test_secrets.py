@@ -2,6 +2,8 @@
 
 import dataclasses
 import decimal
+import email.message
+import urllib.error
 
 import aiohttp
 import httpx
@@ -85,3 +87,70 @@ def test_the_users_own_values_remain():
     with pytest.raises(Declined) as caught:
         unpack(answer)
     assert (caught.value.args, caught.value.codes) == (error.args, error.codes)
+
+
+KEYED = f"{ADDRESS}?order=17&api_key=top-secret"
+
+
+class PaymentClient:
+    def __init__(self, **attributes):
+        vars(self).update(attributes, retries=3)
+
+
+def declined(**attributes):
+    error = Declined("no funds")
+    error.client = PaymentClient(**attributes)
+    return error
+
+
+def caught(function):
+    with pytest.raises(Exception) as info:  # noqa: PT011
+        function()
+    return info.value
+
+
+def with_cause():
+    raise Declined("no funds") from ConnectionError(KEYED)
+
+
+def requests_message():
+    response = requests.Response()
+    response.status_code, response.url = 401, KEYED
+    return caught(response.raise_for_status)
+
+
+LEAKS = {
+    "urllib": lambda: urllib.error.HTTPError(KEYED, 401, "no", email.message.Message(), None),
+    "requests": requests_message,
+    "aiohttp": lambda: aiohttp.ClientResponseError(aiohttp.RequestInfo(URL(KEYED), "GET", {}, URL(KEYED)), ()),
+    "httpx": lambda: caught(httpx.Response(401, request=httpx.Request("GET", KEYED)).raise_for_status),
+    "password": lambda: ConnectionError("cannot reach postgres://shop:top-secret@localhost/shop"),
+    "file name": lambda: FileNotFoundError(2, "missing", KEYED),
+    "cause": lambda: caught(with_cause),
+    "group": lambda: ExceptionGroup("several", [ValueError(KEYED)]),
+    "client": lambda: declined(key="top-secret"),
+    "headers": lambda: declined(headers=dict(SENT)),
+    "variable": lambda: declined(address="http://localhost/bot-from-the-environment/send"),
+    "unencodable": lambda: caught(lambda: SENT["Authorization"].replace(" ", "\u2009").encode("latin-1")),
+}
+
+
+@pytest.mark.parametrize("leak", LEAKS)
+def test_a_key_in_a_text_or_in_the_users_client_is_masked(leak, monkeypatch):
+    monkeypatch.setenv("BOT_TOKEN", "from-the-environment")
+    error = LEAKS[leak]()
+    of_task = RayTaskError("charge", f"Traceback\n{error}", error)
+    for answer in pack_error("charge", error), failure(of_task):
+        assert b"top-secret" not in answer
+        assert b"from-the-environment" not in answer
+    with pytest.raises(type(error)) as raised:
+        unpack(pack_error("charge", error))
+    assert str(raised.value) == str(error).replace("top-secret", "***")
+
+
+def test_masking_changes_neither_the_live_client_nor_other_values():
+    error = declined(api_key="top-secret")
+    error.key, error.url = "order-2026-17", f"{ADDRESS}?order=17"
+    stored = caught(lambda: unpack(pack_error("charge", error)))
+    assert (error.client.api_key, vars(stored.client)) == ("top-secret", {"api_key": "***", "retries": 3})
+    assert (stored.key, stored.url) == (error.key, error.url)

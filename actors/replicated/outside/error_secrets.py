@@ -1,0 +1,139 @@
+"""Masks the credentials in the exception of a step or a task, before it enters the log.
+
+`plain_error` drops the objects of libraries. What remains are texts and the user's own objects, in which a secret is
+recognized by its name: that of an environment variable, an attribute, a dict's key, or a parameter of a URL. It is
+then masked wherever it appears.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from enum import Enum
+from os import environ  # the real one even in a simulation, because the user's code uses it
+from types import SimpleNamespace
+from typing import Any
+from urllib.parse import quote
+
+from rayrdma.replication.serde.calls import MethodError
+from rayrdma.replication.serde.paths import attributes_of
+from rayrdma.replication.serde.plain_data import is_of_library
+from rayrdma.replication.serde.plain_errors import plain_error
+from rayrdma.replication.serde.tracebacks import error_text
+from rayrdma.replication.serde.values import dump, load_own
+
+MASK = "***"
+MIN_SECRET_CHARS = 8
+"""A shorter value is not searched for, because it would match ordinary words."""
+_NAMES = r"(api|access|private|secret)[-_]?key|secret|token|passw(or)?d|authorization|credentials?"
+_SECRET_NAME = re.compile(rf"(?i)({_NAMES})$")
+# A bare "key" usually identifies a record, except in these three places.
+_SECRET_VARIABLE = re.compile(rf"(?i)({_NAMES}|key)$")
+_CLIENT_CLASS = re.compile(r"(?i)(client|api|session|connection|gateway)$")
+_IN_URL = re.compile(
+    rf"(?i)(?P<label>[?&]([\w.-]{{0,40}}({_NAMES}|key|signature)|sig|auth|appid)=|://[^\s/:@]{{0,200}}:(?=[^\s/@]+@))"
+    r"(?P<secret>[^\s&#@'\"<>]+)"
+)
+
+
+def mask_text(text: str, secrets: list[str] | None = None) -> str:
+    """Return a text without the credentials in its URLs, and without the secrets, by default this process's."""
+    for secret in _with_variables(()) if secrets is None else secrets:
+        text = text.replace(secret, MASK)
+    return _IN_URL.sub(rf"\g<label>{MASK}", text)
+
+
+class MaskedError:
+    """An exception without its credentials.
+
+    Attributes:
+        error: the exception itself if it has none, and otherwise a copy.
+    """
+
+    def __init__(self, error: BaseException) -> None:
+        self._secrets: list[str] | None = None
+        try:
+            # Work on a copy, because the exception may hold a client that later steps use.
+            copied = load_own(dump(plain_error(error), "the error"))
+            parts = [*_mutable_parts(copied, set())]
+            self._secrets = _with_variables(_named_secrets(parts))
+            changes = [self._mask_in_place(part) for part in parts]
+            self.error: BaseException = copied if any(changes) else error
+        except Exception:  # a hook of its class raises, but the call still needs an answer
+            self.error = MethodError(self.mask(error_text(error)))
+
+    def mask(self, text: str) -> str:
+        """Return a text about the exception, such as its traceback, without the credentials."""
+        return mask_text(text, self._secrets)
+
+    def _masked(self, value: Any) -> Any:
+        """Return an immutable value without the credentials; the same object if it has none."""
+        masked = value
+        if type(value) is str:
+            masked = self.mask(value)
+        elif type(value) is bytes:
+            masked = self.mask(value.decode(errors="surrogateescape")).encode(errors="surrogateescape")
+        elif isinstance(value, tuple):
+            items = [*map(self._masked, value)]
+            is_same = all(new is old for new, old in zip(items, value, strict=True))
+            return value if is_same else getattr(value, "_make", tuple)(items)
+        return value if masked is value or masked == value else masked
+
+    def _mask_in_place(self, part: Any) -> bool:
+        """Mask the values that an object holds directly, and return whether there were any to mask."""
+        has_changed = isinstance(part, UnicodeEncodeError) and _mask_unencodable(part)
+        for name, value in _entries(part):
+            if (masked := self._masked(value)) is not value:
+                setter: Any = type(part).__setitem__ if isinstance(part, dict | list) else object.__setattr__
+                setter(part, name, masked)
+                has_changed = True
+        return has_changed
+
+
+def _mask_unencodable(error: UnicodeEncodeError) -> bool:
+    """Keep only the characters that could not be encoded. The rest is often a header with a key."""
+    whole = error.object
+    error.object = ("*" * error.start + whole[error.start : error.end]).ljust(len(whole), "*")
+    error.args = tuple(error.object if each == whole else each for each in error.args)
+    return True
+
+
+def _entries(part: Any) -> list[tuple[Any, Any]]:
+    """Return the items or attributes of an object, each with its key or its name."""
+    if isinstance(part, dict):
+        return [*part.items()]
+    if isinstance(part, list | tuple):
+        return [*enumerate(part)]
+    built_in = ("args", "filename") if isinstance(part, OSError) else ("args",) * isinstance(part, BaseException)
+    return [*attributes_of(part).items(), *((name, getattr(part, name)) for name in built_in)]
+
+
+def _mutable_parts(value: Any, seen: set[int]) -> Iterator[Any]:
+    """Yield a copy's containers and objects, except those that it shares with the original."""
+    kind: type = type(value)
+    is_container = isinstance(value, BaseException | dict | list | tuple | SimpleNamespace)
+    # The other objects of libraries that remain are values, or are pickled by name, as a logger is.
+    if id(value) in seen or isinstance(value, type | Enum) or (not is_container and is_of_library(kind)):
+        return
+    if not isinstance(value, tuple):  # its owner replaces it
+        seen.add(id(value))
+        yield value
+    for _, part in _entries(value):
+        yield from _mutable_parts(part, seen)
+
+
+def _named_secrets(parts: list[Any]) -> Iterator[str]:
+    for part in parts:
+        pattern = _SECRET_VARIABLE if _CLIENT_CLASS.search(type(part).__name__) else _SECRET_NAME
+        yield from (
+            value
+            for name, value in _entries(part)
+            if isinstance(name, str) and isinstance(value, str) and pattern.search(name)
+        )
+
+
+def _with_variables(secrets: Iterable[str]) -> list[str]:
+    """Return these secrets and those in the environment, also as a URL spells them. The longest comes first."""
+    variables = (value for name, value in environ.items() if _SECRET_VARIABLE.search(name))
+    known = {each for each in (*secrets, *variables) if len(each) >= MIN_SECRET_CHARS}
+    return sorted(known | {quote(each, safe="", errors="replace") for each in known}, key=len, reverse=True)
