@@ -6,22 +6,21 @@ Both happen in the creator's process and on its thread, so the replicas would ot
 from __future__ import annotations
 
 import decimal
-import dis
 import linecache
 import re
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import lru_cache, partial
+from functools import lru_cache
 from types import FunctionType, ModuleType
 from typing import Any
 
 from rayrdma.actors.replicated.code.library_options import changed_options, read_options
 from rayrdma.actors.replicated.code.packages import is_installed
+from rayrdma.actors.replicated.code.shared_variables import SharedVariables
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.serde.decimal_settings import DEFAULT_SETTINGS, keep_settings, settings_of
-from rayrdma.replication.serde.definitions import global_names, is_by_value
-from rayrdma.replication.serde.process_settings import Setting, changed_settings, read_settings
+from rayrdma.replication.serde.process_settings import changed_settings, read_settings
 from rayrdma.replication.serde.registered import keeping_serializers
 
 _SETS_DECIMAL_CONTEXT = re.compile(r"(?m)^[\w.]+(?: *= *[\w.]*)?(?<=[gs]etcontext)\(|^[\w.]*DefaultContext\.")
@@ -38,7 +37,7 @@ def watching_settings(cls: type) -> Iterator[list[Any]]:
     """
     instances: list[Any] = []
     before = read_settings()
-    options, globals_before = read_options(), _read_shared_globals(cls)
+    options, variables = read_options(), SharedVariables(cls)
     context = decimal.getcontext()
     if settings_of(context) == DEFAULT_SETTINGS:  # it may be older than a change to decimal.DefaultContext
         context = decimal.Context()
@@ -48,7 +47,7 @@ def watching_settings(cls: type) -> Iterator[list[Any]]:
             yield instances
             decimal_after = settings_of(decimal.getcontext())
     finally:
-        changed = changed_settings(before) | changed_options(options) | _changed_globals(globals_before)
+        changed = changed_settings(before) | changed_options(options) | variables.changed()
         for setting in changed.values():
             setting.restore()
     for name, setting in changed.items():
@@ -58,33 +57,6 @@ def watching_settings(cls: type) -> Iterator[list[Any]]:
     # The class may have set what this thread already had, so a comparison alone is not enough.
     if _sets_decimal_context(cls) or decimal_after != decimal_before:
         keep_settings(instances[0], decimal_after)
-
-
-def _read_shared_globals(cls: type) -> list[tuple[dict[str, Any], str, Any]]:
-    return [(namespace, name, namespace.get(name)) for namespace, name in _shared_globals(cls)]
-
-
-def _changed_globals(before: list[tuple[dict[str, Any], str, Any]]) -> dict[str, Setting]:
-    return {
-        f"the global {name}": Setting(old, partial(namespace.__setitem__, name, old), "keep that value in self")
-        for namespace, name, old in before
-        if namespace.get(name) is not old
-    }
-
-
-@lru_cache(maxsize=256)
-def _shared_globals(cls: type) -> list[tuple[dict[str, Any], str]]:
-    """Return the globals of a module that only a class's constructor assigns to, and that its methods use."""
-    functions = [each for base in cls.__mro__ for each in vars(base).values() if isinstance(each, FunctionType)]
-    stores = {
-        each: {step.argval for step in dis.get_instructions(each) if step.opname == "STORE_GLOBAL"}
-        for each in functions
-    }
-    methods = [each for each in functions if each.__name__ != "__init__"]
-    # The globals of a class that is pickled by value are shipped with it, after the constructor has run.
-    constructors = [each for each in functions if each not in methods and stores[each] and not is_by_value(cls)]
-    used = {name for each in methods for name in global_names(each.__code__)}.difference(*map(stores.get, methods))  # type: ignore[arg-type]
-    return [(each.__globals__, name) for each in constructors for name in sorted(stores[each] & used)]
 
 
 @lru_cache(maxsize=256)
