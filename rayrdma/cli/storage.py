@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import sys
 import time
 from datetime import datetime
 from pathlib import Path
@@ -26,6 +28,12 @@ StoragePath = Annotated[
     str, typer.Option(envvar=STORAGE_PATH_ENV, help="The storage path: a directory or a bucket URI.")
 ]
 Name = Annotated[str, typer.Argument(help="Name of the actor, as `rayrdma ls` shows it.")]
+
+
+def _import_from_working_directory() -> None:
+    """Let a replay find the modules that are not shipped, as Ray's workers and ``python -m rayrdma`` do."""
+    if not sys.flags.safe_path and os.getcwd() not in sys.path:
+        sys.path.append(os.getcwd())
 
 
 def ls(
@@ -58,6 +66,8 @@ def ls(
         if len(found) > MAX_LISTED_ACTORS:
             console.print(f"{len(found):,} actors in total; use --json to list them all")
 
+    if check:
+        _import_from_working_directory()
     print_command_result(found := list_stored_actors(path, check), as_json, show)
     return EnvironmentProblem.exit_code if check and any(stored.trouble for stored in found) else 0
 
@@ -82,6 +92,7 @@ def backup(
         timestamp = None if at is None else datetime.fromisoformat(at).timestamp()
     except ValueError as error:
         raise UsageError(f"--at {at} is not a valid time; use the format 2026-12-24T18:00") from error
+    _import_from_working_directory()
     back_up(storage_path, name, file, timestamp, force)
     return 0
 
@@ -97,6 +108,7 @@ def restore(
     """Write a backup to a storage path. The next cluster that opens the actor starts from that state."""
     from rayrdma.actors.replicated.persistence import backups
 
+    _import_from_working_directory()
     backups.restore(storage_path, name, file, replace)
     return 0
 
@@ -110,6 +122,7 @@ def accept_replay(name: Name, storage_path: StoragePath) -> int:
     """
     from rayrdma.actors.replicated.persistence import backups
 
+    _import_from_working_directory()
     backups.accept_replay(storage_path, name)
     typer.echo(f"{name!r} is now stored with the state that its replay produces here")
     return 0
@@ -124,6 +137,7 @@ def drop_coroutines(name: Name, storage_path: StoragePath) -> int:
     """
     from rayrdma.actors.replicated.persistence import backups
 
+    _import_from_working_directory()
     backups.drop_coroutines(storage_path, name)
     typer.echo(f"{name!r} is now stored without its waiting calls and tasks")
     return 0

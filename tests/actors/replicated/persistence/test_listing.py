@@ -2,6 +2,7 @@
 
 import socket
 import sqlite3
+import sys
 from contextlib import closing
 from functools import partial
 
@@ -11,6 +12,7 @@ import rayrdma
 from rayrdma.actors.replicated.common.subprocess_call import call_in_subprocess
 from rayrdma.actors.replicated.persistence import backups
 from rayrdma.actors.replicated.persistence.isolation import as_check, isolate_if_checking
+from rayrdma.cli import main
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.storage.paths import list_actor_paths
 
@@ -74,3 +76,12 @@ def test_a_check_can_read_but_not_change_a_database_file_from_an_import(tmp_path
     with closing(sqlite3.connect(tmp_path / "db")) as database:
         database.executescript("create table rows (n); insert into rows values (1)")
     assert call_in_subprocess(partial(as_check, partial(insert_from_a_check, tmp_path / "db"))) == [(1,)]
+
+
+def test_only_a_check_may_import_from_the_working_directory(tmp_path, monkeypatch):
+    found = []
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    monkeypatch.setattr(backups, "list_stored_actors", lambda *_: found.append(str(tmp_path) in sys.path) or [])
+    assert [main(["ls", str(tmp_path), *options]) for options in ([], ["--check"])] == [0, 0]
+    assert found == [False, True]
