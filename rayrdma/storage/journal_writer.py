@@ -162,7 +162,10 @@ class JournalWriter:
             raise self._missing_epoch_error()
 
     def _missing_epoch_error(self) -> JournalIncomplete:
-        return JournalIncomplete(f"epoch {self.epoch} is missing from storage; use a storage_path that all nodes share")
+        return JournalIncomplete(
+            f"epoch {self.epoch} is missing from storage; if its files were deleted, put them back, or stop the actor "
+            "and restore a backup; otherwise use a storage_path that all nodes share"
+        )
 
     def write_heartbeat(
         self, host: str, pid: int, time: float, pid_namespace: str = "", pause_s: float = 0.0

@@ -448,7 +448,8 @@ def find_receiver(receiver: Receiver, sender: ActorSpec) -> ActorRef | None:
                 )
         if ref is None and not _has_storage_traces(receiver, paths):
             raise EnvironmentProblem(
-                f"the receiver is neither running nor stored in {display_path(receiver.storage_path)}"
+                f"{receiver.name!r} is neither running nor stored in {display_path(receiver.storage_path)}; "
+                "make that storage available, or restore a backup if the files were deleted"
             )
     elif ref is not None and ref.spec.origin != receiver.origin and receiver.storage_path:
         # The receiver is not gone if a job without its storage path has merely taken its name.

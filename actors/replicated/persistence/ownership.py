@@ -195,7 +195,10 @@ def check_storage_is_shared(storage: Storage) -> None:
 
 
 def _not_shared_message(storage: Storage) -> str:
-    return f"{storage.name!r} is not in {storage.display_path} on this node; use a storage_path that all nodes share"
+    return (
+        f"{storage.name!r} is not in {storage.display_path} on this node; use a storage_path that all nodes share, "
+        "or restore a backup if the files were deleted"
+    )
 
 
 def _with_stored_retention(storage: Storage) -> Storage:
