@@ -69,5 +69,6 @@ def test_callers_hear_that_the_head_is_lost_and_the_next_one_has_what_is_stored(
             on_machines("join", machine)
         resume = [MACHINES, "exec", "0", sys.executable, "-m", "rayrdma", "resume", str(tmp_path), "--machines", "3"]
         done = subprocess.run(resume, env=ENVIRONMENT, capture_output=True, text=True)
-        assert (done.returncode, done.stdout) == (0, "'one' runs\n'rayrdma.pool.bank' runs, with three\n"), done.stderr
+        expected = "'one' runs\nthe pool 'rayrdma.pool.bank' runs; its actors: three\n"
+        assert (done.returncode, done.stdout) == (0, expected), done.stderr
         assert run("-c", AGAIN) == [[[["one", 1], ["three", 3]]], [1, count]]

@@ -148,7 +148,7 @@ def restore_all(storage_path: str, take_over: bool = False) -> Iterator[tuple[bo
         take_over: whether to take over actors that another cluster is still running.
     """
     for location in list_actor_paths(storage_path):
-        name = display_path(location).rpartition("/")[2]
+        name, failure = display_path(location).rpartition("/")[2], ""
         try:
             # An actor without a description was stopped, so there is nothing to restore.
             if (description := read_description(location)) is None:
@@ -158,14 +158,16 @@ def restore_all(storage_path: str, take_over: bool = False) -> Iterator[tuple[bo
                 raise EnvironmentProblem(f"it can only be restored by creating the {description.kind} again")
             namespace = None if NAMESPACE_SEPARATOR in name else ""
             ref = find_or_restore(name, namespace, storage_path, take_over, description.kind == POOL_KIND)
-            members = ""
+            line = f"{name!r} runs"
             if ref.spec.is_pool:
+                failure = f"the pool {name!r} runs, but one of its actors is not available"
                 _check_members_not_hidden(ref)
-                members = f", with {format_name_list(each.name for each in pool_of(ref).members(MAX_LISTED_NAMES + 1))}"
+                members = format_name_list(each.name for each in pool_of(ref).members(MAX_LISTED_NAMES + 1))
+                line = f"the pool {line}; its actors: {members}"
         except (RayrdmaError, RayActorError, ValueError) as error:
-            yield False, f"{name!r} is not running: {error}"
+            yield False, f"{failure or f'{name!r} is not running'}: {error}"
         else:
-            yield True, f"{name!r} runs{members}"
+            yield True, line
 
 
 def _check_members_not_hidden(pool: ActorRef) -> None:

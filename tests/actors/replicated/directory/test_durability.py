@@ -43,6 +43,7 @@ def test_an_actor_without_storage_does_not_hide_a_stored_one(world, pool, rival_
     ((is_running, line),) = restore_all(str(path))
     assert not is_running
     assert "'tally' already runs without storage" in line
+    assert line.startswith("the pool 'rayrdma.pool.shop' runs, but" if pool else "'tally' is not running")
     rayrdma.stop_actor("tally")
     assert [is_running for is_running, _ in restore_all(str(path))] == [True]
     assert rayrdma.get_actor("tally").add() == 2
@@ -52,7 +53,9 @@ def test_resume_restores_a_pool_beside_one_of_its_name_without_storage(world):
     rayrdma.Counter("stored", storage_path=world.disk.path).add()
     restart_cluster(world)
     rayrdma.Counter("other").add()
-    assert list(restore_all(str(world.disk.path))) == [(True, "'rayrdma.pool.default' runs, with stored")]
+    assert list(restore_all(str(world.disk.path))) == [
+        (True, "the pool 'rayrdma.pool.default' runs; its actors: stored")
+    ]
 
 
 def test_messages_wait_while_their_receiver_is_hidden(world):
