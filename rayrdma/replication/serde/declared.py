@@ -1,8 +1,8 @@
 """Finds the attributes that a class gives its instances, and the defaults that it declares for them.
 
-A dataclass and a pydantic model list their fields. For other attributes, this reads the bytecode of ``__init__``,
-because a class that is shipped by value has no source. The constructor itself never runs: its arguments are gone, and
-it may have effects.
+A *record* lists its fields: it is a dataclass, an attrs class or a pydantic model. For other attributes, this reads the
+bytecode of ``__init__``, because a class that is shipped by value has no source. The constructor itself never runs: its
+arguments are gone, and it may have effects.
 """
 
 from __future__ import annotations
@@ -10,31 +10,44 @@ from __future__ import annotations
 import asyncio
 import builtins
 import dis
+import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterator
 from copy import deepcopy
 from dataclasses import MISSING, fields, is_dataclass
+from datetime import date, timedelta
 from decimal import Decimal
 from enum import Enum
+from fractions import Fraction
 from functools import partial
 from inspect import Parameter, getattr_static, iscoroutinefunction, signature, unwrap
-from itertools import pairwise
+from itertools import accumulate, pairwise
 from types import FunctionType, MemberDescriptorType, ModuleType
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeAlias
 
 from rayrdma.replication.serde.digest import MARSHAL_TYPES
+from rayrdma.replication.serde.paths import attributes_of
 
-_CONSTRUCTORS = "__init__", "__post_init__"
+_CONSTRUCTORS = "__init__", "__post_init__", "__attrs_post_init__", "model_post_init"
+_IMMUTABLE_TYPES: tuple[Any, ...] = (*MARSHAL_TYPES, Decimal, Fraction, date, timedelta, range, Enum)
 _HARMLESS_CLASSES = (
-    *(list, dict, set, frozenset, tuple, bytearray, deque, defaultdict, Counter, OrderedDict, Decimal, *MARSHAL_TYPES),
+    *(list, dict, set, frozenset, tuple, bytearray, deque, defaultdict, Counter, OrderedDict, *_IMMUTABLE_TYPES),
     *(asyncio.Lock, asyncio.Event, asyncio.Condition, asyncio.Semaphore, asyncio.BoundedSemaphore),
     *(asyncio.Queue, asyncio.PriorityQueue, asyncio.LifoQueue),
 )
 """The classes that a default may call. Any other call might have an effect, or read the creator's surroundings."""
 _LITERAL_STEPS = (
     *("LOAD_CONST", "LOAD_SMALL_INT", "BUILD_", "LIST_EXTEND", "SET_UPDATE", "BINARY_OP", "UNARY_NEGATIVE"),
-    *("PUSH_NULL", "PRECALL", "KW_NAMES", "CALL", "EXTENDED_ARG"),
+    *("PUSH_NULL", "PRECALL", "KW_NAMES", "CALL"),
 )
+_SPREADING_STEPS = "COPY", "SWAP", "UNPACK_SEQUENCE"
+"""The instructions that distribute values among the targets of ``a = b = 0`` and ``a, b = 0, 1``."""
+_SETTERS = "__setattr__", "setattr"
+_FROM_KEYS = vars(dict)["fromkeys"]
+_PRIVATE = "__pydantic_private__"
+
+
+Default: TypeAlias = Callable[[], Any]
 
 
 class Attribute(NamedTuple):
@@ -44,11 +57,13 @@ class Attribute(NamedTuple):
         default: returns a new copy of its default; None if it has none.
         is_certain: whether a new instance always has that default, and the constructor does nothing more with it.
         parameter: the constructor's parameter that has the default, if any.
+        setter: the method that assigns to it; empty for a field that only the generated constructor sets.
     """
 
-    default: Callable[[], Any] | None = None
+    default: Default | None = None
     is_certain: bool = False
     parameter: str = ""
+    setter: str = ""
 
 
 class _Step(NamedTuple):
@@ -64,14 +79,16 @@ def declared_attributes(cls: type) -> dict[str, Attribute]:
     uses = Counter(step.value for _, steps in functions for step in steps if step.name.endswith(("_ATTR", "_METHOD")))
     found: dict[str, Attribute] = {}
     for function, steps in functions:
-        for index, (owner, step) in enumerate(pairwise(steps)):
-            is_own = owner.name == "LOAD_LOCAL" and (owner.value,) == function.__code__.co_varnames[:1]
-            if is_own and step.name == "STORE_ATTR" and step.value not in found:
-                default, parameter = _assigned_default(function, steps, index)
-                # A helper may be called conditionally, or only be passed on as a callback.
-                is_certain = function.__name__ in _CONSTRUCTORS and uses[step.value] == 1
-                found[step.value] = Attribute(default, is_certain and _always_runs(steps, step), parameter)
-    for name, default in _fields_of(cls):
+        for name, store, default, parameter in _assignments(function, steps):
+            other_uses = uses[name] - (store.name == "STORE_ATTR")
+            # A helper may be called conditionally, or only be passed on as a callback.
+            is_certain = function.__name__ in _CONSTRUCTORS and not other_uses and _always_runs(steps, store)
+            found[name] = (
+                found[name]._replace(is_certain=False)
+                if name in found
+                else Attribute(default, is_certain, parameter, function.__name__)
+            )
+    for name, default in fields_of(cls):
         found.setdefault(name, Attribute(default, True))  # if __post_init__ assigns to it, the default is a placeholder
     return found
 
@@ -81,7 +98,8 @@ def constructor_parameters(cls: type) -> set[str]:
     return {name for function in _construction_code(cls) for name in signature(function).parameters}
 
 
-def _fields_of(cls: type) -> Iterator[tuple[str, Callable[[], Any] | None]]:
+def fields_of(cls: type) -> Iterator[tuple[str, Default | None]]:
+    """Yield the fields of a record, each with its default."""
     if is_dataclass(cls):
         for field in fields(cls):
             if callable(field.default_factory):
@@ -90,9 +108,39 @@ def _fields_of(cls: type) -> Iterator[tuple[str, Callable[[], Any] | None]]:
                 yield field.name, partial(_same, field.default)
             elif field.init:
                 yield field.name, None
-    for name, info in getattr(cls, "__pydantic_fields__", {}).items():
-        has_default = not (info.is_required() or getattr(info, "default_factory_takes_validated_data", False))
-        yield name, partial(info.get_default, call_default_factory=True) if has_default else None
+    for each in getattr(cls, "__attrs_attrs__", ()):
+        has_default = each.default is not sys.modules["attr"].NOTHING
+        if has_default and each.converter is None and not getattr(each.default, "takes_self", False):
+            yield each.name, getattr(each.default, "factory", partial(_same, each.default))
+        elif has_default or each.init:
+            yield each.name, None
+    if hasattr(cls, "__pydantic_fields__") and not is_dataclass(cls):
+        for name, info in (cls.__pydantic_fields__ | getattr(cls, "__private_attributes__", {})).items():
+            if info.default_factory is not None:
+                takes_data = getattr(info, "default_factory_takes_validated_data", False)
+                yield name, None if takes_data else info.default_factory
+            elif info.default is not sys.modules["pydantic_core"].PydanticUndefined:
+                yield name, partial(deepcopy, info.default)
+            elif name in cls.__pydantic_fields__:
+                yield name, None
+
+
+def is_constant(default: Default | None) -> bool:
+    """Return whether a field has a default that is always the same, and whose creation has no effect."""
+    return getattr(default, "func", None) in (_same, deepcopy) or any(default is cls for cls in _HARMLESS_CLASSES)
+
+
+def values_of(part: Any) -> dict[str, Any]:
+    """Return an instance's attributes, including the private ones, which a pydantic model keeps apart."""
+    attributes = attributes_of(part)
+    return attributes | (attributes.get(_PRIVATE) or {})
+
+
+def assign(part: Any, name: str, value: Any) -> None:
+    """Give an instance an attribute, even if its class is frozen."""
+    if name in getattr(type(part), "__private_attributes__", ()):
+        name, value = _PRIVATE, (attributes_of(part).get(_PRIVATE) or {}) | {name: value}
+    object.__setattr__(part, name, value)
 
 
 def _same(value: Any) -> Any:
@@ -108,8 +156,8 @@ def _construction_code(cls: type) -> list[FunctionType]:
             function = unwrap(member) if type(member := vars(base).get(name)) is FunctionType else None
             if type(function) is not FunctionType or iscoroutinefunction(function):
                 continue
-            # The constructor that @dataclass generates only sets the fields.
-            if not (name == "__init__" and is_dataclass(base) and _is_generated(function)):
+            # The constructor that @dataclass or attrs generates only sets the fields.
+            if not (name == "__init__" and _is_generated(function)):
                 found.append(function)
                 names += [each for each in function.__code__.co_names if each not in names]
                 if name not in function.__code__.co_names:  # it does not call the one that it overrides
@@ -120,12 +168,19 @@ def _construction_code(cls: type) -> list[FunctionType]:
 
 
 def _is_generated(function: FunctionType) -> bool:
-    return function.__code__.co_qualname.startswith("__create_fn__")
+    code = function.__code__
+    return code.co_qualname.startswith("__create_fn__") or code.co_filename.startswith("<attrs generated")
 
 
 def _steps_of(function: FunctionType) -> Iterator[_Step]:
     """Yield a function's instructions, with one name for the many ways in which Python loads a variable."""
+    prefix = None
     for each in dis.get_instructions(function):
+        if prefix is not None:  # an instruction starts with its prefixes, without which it has another argument
+            each, prefix = each._replace(offset=prefix), None
+        if each.opname == "EXTENDED_ARG":
+            prefix = each.offset
+            continue
         names = each.argval if isinstance(each.argval, tuple) else (each.argval,)
         if each.opname.startswith(("LOAD_FAST", "LOAD_DEREF")):
             yield from (_Step("LOAD_LOCAL", name, each.offset, 1) for name in names)
@@ -146,27 +201,71 @@ def _always_runs(steps: list[_Step], store: _Step) -> bool:
     return not jumps_past and not any(step.name.startswith("RETURN") for step in earlier)
 
 
-def _assigned_default(function: FunctionType, steps: list[_Step], end: int) -> tuple[Callable[[], Any] | None, str]:
-    """Return the default that the instructions before ``end`` compute, if any, and the parameter that has it."""
-    start, depth = end, 0
-    while depth != 1 and start:
+def _assignments(function: FunctionType, steps: list[_Step]) -> Iterator[tuple[str, _Step, Default | None, str]]:
+    """Yield each attribute that a method gives ``self``, with the instruction, the default and its parameter."""
+    own = function.__code__.co_varnames[:1]
+    for index, (previous, step, following) in enumerate(zip(steps, steps[1:], steps[2:], strict=False), 1):
+        is_self = previous.name == "LOAD_LOCAL" and (previous.value,) == own
+        is_text = step.name == "LOAD_CONST" and type(step.value) is str
+        if is_self and step.name == "STORE_ATTR":
+            yield step.value, step, *_default_of(function, steps, _value_of_target(steps, index - 1), previous)
+        # A frozen class needs ``object.__setattr__(self, "name", value)``, or the same through ``super()``.
+        elif is_text and steps[index - 1 - is_self].value in (_SETTERS if is_self else ("__setattr__",)):
+            depths = accumulate(each.effect for each in steps[index + 1 :])
+            call = next((at for at, depth in enumerate(depths, index + 1) if depth < 1), index)
+            yield step.value, step, *_default_of(function, steps, steps[index + 1 : call], steps[call])
+        elif is_text and following.name == "STORE_SUBSCR" and previous.value == "__dict__":
+            yield step.value, step, None, ""
+
+
+def _value_of_target(steps: list[_Step], target: int) -> list[_Step]:
+    """Return the instructions of an assignment up to one of its targets. They discard the other targets' values."""
+    merged = [*steps]
+    for index, (owner, store) in enumerate(pairwise(steps)):
+        if owner.name == "LOAD_LOCAL" and store.name == "STORE_ATTR":
+            merged[index : index + 2] = owner._replace(name="NOP", effect=0), store._replace(name="POP_TOP", effect=-1)
+    end = target
+    while end < len(steps) and merged[end].name in ("NOP", "POP_TOP", *_SPREADING_STEPS):
+        end += 1
+    # The statement starts where the stack is as deep as after its last target.
+    start, depth = end - 1, merged[end - 1].effect
+    while depth and start:
         start -= 1
-        depth += steps[start].effect
-    expression = steps[start:end]
+        depth += merged[start].effect
+    names = [step.name for step in merged[start:end]]
+    # The targets of ``a = b = []`` share one list, but each default would be a list of its own.
+    is_shared = "COPY" in names and any(name.startswith(("BUILD_", "CALL")) for name in names)
+    return [] if is_shared else merged[start:target]
+
+
+def _default_of(
+    function: FunctionType, steps: list[_Step], expression: list[_Step], end: _Step
+) -> tuple[Default | None, str]:
+    """Return the default that an expression before ``end`` computes, if any, and the parameter that has it."""
     # A jump into it shows that it is only the last operand of ``if`` or ``or``.
     targets = {step.value for step in steps if step.name == "JUMP"}
-    if depth != 1 or any(expression[0].offset < target <= steps[end].offset for target in targets):
+    if not _is_complete(expression) or any(expression[0].offset < target <= end.offset for target in targets):
         return None, ""
     if [step.name for step in expression] == ["LOAD_LOCAL"]:
         parameter = signature(function).parameters.get(name := expression[0].value)
         is_rebound = any(step.name == "STORE_LOCAL" and step.value == name for step in steps)
         if parameter is None or parameter.default is Parameter.empty or is_rebound:
             return None, ""
-        is_plain = type(parameter.default) in (*MARSHAL_TYPES, tuple) or isinstance(parameter.default, Enum)
-        return (partial(deepcopy, parameter.default), name) if is_plain else (None, "")
+        return (partial(deepcopy, parameter.default), name) if _is_immutable(parameter.default) else (None, "")
     if not _is_harmless(function, expression):
         return None, ""
-    return partial(_evaluate, function, expression[0].offset, steps[end].offset), ""
+    return partial(_evaluate, function, expression, end.offset), ""
+
+
+def _is_complete(expression: list[_Step]) -> bool:
+    """Return whether some instructions use only the values that they have pushed. Others would crash `_evaluate`."""
+    depth = 0
+    for step in expression:
+        needed = step.value if step.name in ("COPY", "SWAP") else step.name == "UNPACK_SEQUENCE"
+        if depth < needed or depth + step.effect < 1:
+            return False
+        depth += step.effect
+    return depth > 0
 
 
 def _is_harmless(function: FunctionType, expression: list[_Step]) -> bool:
@@ -177,31 +276,45 @@ def _is_harmless(function: FunctionType, expression: list[_Step]) -> bool:
             named.append(function.__globals__.get(step.value, getattr(builtins, step.value, MISSING)))
         elif step.name in ("LOAD_ATTR", "LOAD_METHOD"):
             follows_name = previous.name in ("LOAD_GLOBAL", "LOAD_ATTR")
-            if not (follows_name and isinstance(named[-1], ModuleType | type(Enum))):
+            if not (follows_name and isinstance(named[-1], ModuleType | type)):
                 return False
             owner = named.pop()
-            is_enum = isinstance(owner, type)
-            named.append((owner.__members__ if is_enum else vars(owner)).get(step.value, MISSING))
-        elif not step.name.startswith(_LITERAL_STEPS):
+            members = getattr(owner, "__members__", {}) if isinstance(owner, type) else {}
+            named.append(members.get(step.value, getattr_static(owner, step.value, MISSING)))
+        elif not step.name.startswith((*_LITERAL_STEPS, *_SPREADING_STEPS, "NOP", "POP_TOP")):
             return False
-    return all(
-        type(each) in MARSHAL_TYPES or isinstance(each, Enum) or any(each is cls for cls in _HARMLESS_CLASSES)
-        for each in named
-    )
+    return all(_is_immutable(each) or _is_harmless_call(each) for each in named)
 
 
-def _evaluate(function: FunctionType, start: int, end: int) -> Any:
-    """Run a function's bytecode between two offsets, which is an expression without jumps or variables."""
+def _is_immutable(value: Any) -> bool:
+    return all(map(_is_immutable, value)) if type(value) in (tuple, frozenset) else isinstance(value, _IMMUTABLE_TYPES)
+
+
+def _is_harmless_call(callee: Any) -> bool:
+    if isinstance(callee, type) and is_dataclass(callee):
+        return not _construction_code(callee) and all(
+            each is None or is_constant(each) for _, each in fields_of(callee)
+        )
+    return isinstance(callee, type(Enum)) or any(callee is each for each in (*_HARMLESS_CLASSES, _FROM_KEYS))
+
+
+def _evaluate(function: FunctionType, expression: list[_Step], end: int) -> Any:
+    """Run a part of a function's bytecode that has no jumps or variables, and return the value that it pushes last."""
     code = function.__code__
-    instructions = bytes([dis.opmap["RESUME"], 0, *code.co_code[start:end], dis.opmap["RETURN_VALUE"], 0])
-    expression = _same.__code__.replace(
-        co_code=instructions,
+    instructions = bytearray([dis.opmap["RESUME"], 0])
+    for step, stop in zip(expression, [*(each.offset for each in expression[1:]), end], strict=True):
+        is_replaced = step.name in ("NOP", "POP_TOP")
+        instructions += bytes([dis.opmap[step.name], 0]) if is_replaced else code.co_code[step.offset : stop]
+    depth = sum(step.effect for step in expression)
+    instructions += bytes([dis.opmap["BUILD_TUPLE"], depth, dis.opmap["RETURN_VALUE"], 0])
+    extract = _same.__code__.replace(
+        co_code=bytes(instructions),
         co_consts=code.co_consts,
         co_names=code.co_names,
         co_stacksize=code.co_stacksize,
         co_linetable=code.co_linetable,
     )
-    return FunctionType(expression, function.__globals__)(None)
+    return FunctionType(extract, function.__globals__)(None)[-1]
 
 
 def has_class_default(cls: type, name: str) -> bool:

@@ -14,9 +14,11 @@ from typing import Any, NamedTuple
 
 from rayrdma.replication.serde.declared import (
     Attribute,
+    assign,
     constructor_parameters,
     declared_attributes,
     has_class_default,
+    values_of,
 )
 from rayrdma.replication.serde.paths import attributes_of
 from rayrdma.replication.serde.script_classes import positional_fields
@@ -62,7 +64,7 @@ class ClassChanges:
             if (change := self.by_class.get(type(part))) is not None:
                 for name in _missing(part, change):
                     if (default := change.added[name].default) is not None:
-                        object.__setattr__(part, name, default())
+                        assign(part, name, default())
 
     def find_misfit(self, parts: Iterable[Any]) -> str:
         """Return why `fill` cannot complete an instance among some values, with the remedy, or an empty string."""
@@ -112,7 +114,7 @@ def _needs_value(cls: type, name: str) -> bool:
 
 
 def _missing(part: Any, change: _Change) -> list[str]:
-    present = attributes_of(part)
+    present = values_of(part)
     return [name for name in change.added if name not in present]
 
 
@@ -125,13 +127,18 @@ def _misfit_of(part: Any, change: _Change) -> str:
     for name in missing:
         attribute = change.added[name]
         has_default = attribute.default is not None and attribute.is_certain
+        if not has_default and attribute.setter not in ("", "__init__"):  # a default would not help
+            return (
+                f"{kind}.{name} is new, and {attribute.setter}, which sets it, does not run for existing instances; "
+                f"set it in migrate or in {kind}.__setstate__"
+            )
         if not has_default or attribute.parameter in change.old_parameters:
             return (
                 f"{kind}.{name} is new, and existing instances would lack it; give it a constant or an empty container "
                 f"as its default, or set it in migrate or in {kind}.__setstate__"
             )
     # A default would hide that an attribute has been renamed. Loading has already dropped the value of a removed slot.
-    present = attributes_of(part)
+    present = values_of(part)
     lost = [name for name in change.removed if name in present or not hasattr(part, "__dict__")]
     if missing and lost:
         return (

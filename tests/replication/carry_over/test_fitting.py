@@ -15,9 +15,10 @@ from rayrdma.replication.serde.values import load, load_received
 pytestmark = pytest.mark.versions  # defaults are read from bytecode
 
 SHOP = """
-import asyncio, collections, dataclasses, enum, os, typing
+import asyncio, collections, dataclasses, datetime, enum, os, typing
 
 LIMIT = 7
+SIZES = 1, 2
 
 class Stage(enum.Enum):
     NEW = enum.auto()
@@ -107,14 +108,90 @@ def test_a_release_that_adds_a_field_an_attribute_and_a_member_upgrades_at_the_f
 
 @pytest.mark.sampled
 @pytest.mark.parametrize(
+    "statement",
+    [
+        "self.a = self.b = self.c = 0",
+        "self.a, self.b = 0, None",
+        "self.a, self.b = [], {}",
+        "self.a, self.b, self.c = [], -LIMIT, set()",
+        "self.a, (self.b, self.c), self.d, self.e = [], (1, 2), {}, Stage.NEW",
+        "object.__setattr__(self, 'a', list(range(3)))",
+        "self.a = datetime.timedelta(seconds=LIMIT) | self.b = list(SIZES) | self.c = dict.fromkeys(Stage, 0)",
+        "self.a = Order(Stage.NEW)",
+        pytest.param(" | ".join(f"self.n{n} = {n}" for n in range(300)) + " | self.a = 'last'", id="long"),
+    ],
+)
+def test_a_constant_is_filled_in_however_it_is_assigned(shop, statement):
+    shop.upgrade(more("attributes", statement))
+    new = type(shop.value)()
+    names = vars(new).keys() & {*"abcde"}
+    assert names
+    assert [getattr(shop.value, name) for name in names] == [getattr(new, name) for name in names]
+
+
+MODELS = """
+import asyncio, enum, attrs, pydantic
+
+class Model(pydantic.BaseModel):
+    size: int = 1
+    # more of Model
+
+@attrs.define
+class Slotted:
+    size: int = 1
+    # more of Slotted
+
+@attrs.frozen(slots=False)
+class Frozen:
+    size: int = 1
+    # more of Frozen
+
+class Shop:
+    def __init__(self):
+        self.records = [Model(), Slotted(), Frozen()]
+
+    async def wait(self):
+        await asyncio.Event().wait()
+"""
+
+
+@pytest.mark.parametrize("deploy", ["module"], indirect=True)
+@pytest.mark.parametrize("waits", [False, True])
+def test_the_defaults_of_attrs_and_of_pydantics_private_attributes(deploy, waits):
+    shop = deploy(MODELS)
+    if waits:
+        shop.start("wait")
+    with pytest.raises(rayrdma.UsageError, match="_n is new, and model_post_init"):
+        shop.upgrade(more("of Model", "_n: int = 0 | def model_post_init(self, _): self._n = self.size"))
+    with pytest.raises(rayrdma.UsageError, match=r"Frozen\.n is new"):
+        shop.upgrade(more("of Frozen", "n: int = attrs.Factory(lambda self: self.size, takes_self=True)"))
+    shop.upgrade(
+        more("of Model", "_seen: list = pydantic.PrivateAttr(default_factory=list) | _n: int = 3"),
+        *(more(f"of {name}", "n: int = 3 | seen: list = attrs.Factory(list)") for name in ("Slotted", "Frozen")),
+    )
+    assert shop.value.records == type(shop.value)().records
+    assert shop.value.records[0]._n == 3
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize(
     ("edits", "message"),
     [
         ([("SHIPPED", "CANCELLED")], r"lacks Stage\.SHIPPED, .* alias"),
         ([more("fields", "tags: list")], r"Order\.tags is new"),
         (
             [more("fields", "late: bool = False | def __post_init__(self): |  if self.stage: self.late = True")],
-            "late is new",
+            "late is new, and __post_init__, which sets it, does not run",
         ),
+        ([more("slots", "n: int = 0 | def __post_init__(self): object.__setattr__(self, 'n', self.size)")], "n is new"),
+        ([more("of Plain", "super().__setattr__('n', name)")], r"Plain\.n is new"),
+        ([more("of Plain", "setattr(self, 'n', name)")], r"Plain\.n is new"),
+        ([more("of Plain", "self.__dict__['n'] = name")], r"Plain\.n is new"),
+        ([more("attributes", "self.a = self.b = []")], r"Shop\.a is new"),
+        ([more("attributes", "self.a, self.b = size, 0")], r"Shop\.a is new"),
+        ([more("attributes", "self.a, self.stock['a'] = [], {}")], r"Shop\.a is new"),
+        ([more("attributes", "self.stock['a'], self.a = 1, 2")], r"Shop\.a is new"),
+        ([more("attributes", "self.day = datetime.date.today()")], r"Shop\.day is new"),
         ([more("attributes", "self.pid = os.getpid()")], r"Shop\.pid is new"),
         ([more("attributes", "self.size = size")], r"Shop\.size is new"),
         ([more("attributes", "self.count = len(self.stock)")], r"Shop\.count is new"),
