@@ -9,7 +9,7 @@ from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import CALL_ID, KEEP_SECONDS
 from rayrdma.replication.coroutines.call_table import NOBODY, CallRecord
 from rayrdma.replication.coroutines.event_loop.tasks import Task
-from rayrdma.replication.coroutines.named_calls import STEP_ID_PREFIX, TASK_PREFIX, NamedCall, fingerprint, number_in
+from rayrdma.replication.coroutines.named_calls import STEP_ID_PREFIX, TASK_PREFIX, NamedCall, fingerprints, number_in
 from rayrdma.replication.coroutines.protocol import (
     ON_REQUEST,
     THROUGH_RAY,
@@ -34,9 +34,9 @@ def call_with_id(
     keep_ns = int(kwargs.pop(KEEP_SECONDS) * 1e9)
     kwargs.pop(THROUGH_RAY, None)
     table = scheduler.table
-    hashed = fingerprint(args, kwargs)
-    is_new = not table.named.is_repeat(call_id, method, hashed)
+    is_new = not table.named.is_repeat(call_id, method, fingerprints(args, kwargs))
     if is_new:
+        hashed = next(fingerprints(args, kwargs))
         _check_startable(machine.value, scheduler, method, args, kwargs)
         table.named.begin(call_id, NamedCall(table.take_ticket(), method, hashed, machine.moment.time_ns, keep_ns))
     call = table.named.calls[call_id]

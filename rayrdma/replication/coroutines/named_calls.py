@@ -14,7 +14,8 @@ Rules:
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from enum import Enum
 from heapq import heapify, heappop, heappush
 from types import FunctionType
 from typing import Any
@@ -28,6 +29,8 @@ from rayrdma.replication.consensus.interface import CALL_ID, KEEP_SECONDS
 from rayrdma.replication.consensus.invariants import InvariantBroken
 from rayrdma.replication.serde.calls import unpack
 from rayrdma.replication.serde.digest import decompose_part, digest
+from rayrdma.replication.serde.enum_members import replays_a_release, split_flags
+from rayrdma.replication.serde.records import chosen_fields
 from rayrdma.replication.serde.references import Reference
 
 CALL_PREFIX, TASK_PREFIX = "@call-", "@task-"
@@ -44,7 +47,7 @@ class NamedCall(Record, frozen=True):
     """A call with a chosen id.
 
     Attributes:
-        arguments: their `fingerprint`.
+        arguments: the first of their `fingerprints`.
         result: the packed result; empty until the call has finished.
     """
 
@@ -76,10 +79,10 @@ class NamedCalls(msgspec.Struct, array_like=True):
         """Return a copy that later commands do not change."""
         return NamedCalls(self.calls.copy(), self.running.copy(), self.expiries.copy(), self.size)
 
-    def is_repeat(self, call_id: str, method: str, arguments: int) -> bool:
+    def is_repeat(self, call_id: str, method: str, fingerprints: Iterable[int]) -> bool:
         """Return whether this call has been made before. Raise UsageError if another one has its id."""
         first = self.calls.get(call_id)
-        if first is not None and (first.method, first.arguments) != (method, arguments):
+        if first is not None and (first.method != method or first.arguments not in fingerprints):
             difference = " with other arguments" if first.method == method else ""
             raise UsageError(
                 f"the call id {call_id!r} belongs to a call of {first.method}{difference}; "
@@ -164,12 +167,27 @@ def id_options(call_id: object, keep_seconds: object) -> dict[str, Any]:
     return {CALL_ID: call_id, KEEP_SECONDS: float(keep_seconds)}
 
 
-def fingerprint(args: Any, kwargs: dict[str, Any]) -> int:
-    """Return a hash of a call's arguments that is the same for equal ones from another job or cluster."""
+def fingerprints(args: Any, kwargs: dict[str, Any]) -> Iterator[int]:
+    """Yield a hash of a call's arguments that is the same for equal ones from another job, cluster or release.
+
+    The one that follows is what rayrdma up to 0.5.0 has stored, which depends on the release of the user's classes.
+    """
     try:
-        return digest([[*args], kwargs], _open_argument)
+        if not replays_a_release():
+            yield digest([[*args], kwargs], _open_by_meaning)
+        yield digest([[*args], kwargs], _open_argument)
     except Exception as error:
         raise UsageError(f"the arguments of a call with an id cannot be compared: {error}; pass plain data") from None
+
+
+def _open_by_meaning(part: Any) -> tuple[str, Any]:
+    cls = type(part)
+    if issubclass(cls, Enum) and isinstance(part._value_, int):  # auto() passes numbers on to other members
+        flags, unnamed_bits = split_flags(part) or ([part], 0)
+        return "member", [cls, unnamed_bits, *sorted(each._name_ or "" for each in flags)]
+    if (chosen := chosen_fields(part)) is not None:
+        return "record", [cls, chosen]
+    return _open_argument(part)
 
 
 def _open_argument(part: Any) -> tuple[str, Any]:

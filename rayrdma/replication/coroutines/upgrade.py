@@ -112,7 +112,7 @@ class Conversion:
         if self._copy.withheld:
             migrate_in_place(self._copy, value)
         self.value = self._copy.value
-        changes = ClassChanges(class_pairs(self._frozen.parts, self._copy) if fits else ())
+        changes = ClassChanges(class_pairs(self._frozen.parts, self._copy) if fits else (), keeps_old_code=True)
         self._misfit = changes.find_misfit(self._copy.parts)
         with loading_into(loop):
             changes.fill(self._copy.parts)

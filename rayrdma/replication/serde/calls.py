@@ -19,7 +19,7 @@ from rayrdma.replication.blobs.bundle import as_bundle, is_bundle
 from rayrdma.replication.serde.added_fields import hashed_without
 from rayrdma.replication.serde.array_arguments import ARGUMENT_REDUCERS
 from rayrdma.replication.serde.payloads import mentions, ranges_without_payloads
-from rayrdma.replication.serde.script_classes import CLASS_BY_VALUE, MissingMember
+from rayrdma.replication.serde.script_classes import CLASS_BY_VALUE, Misfit
 from rayrdma.replication.serde.tracebacks import attach_traceback, error_text, format_traceback, shortened
 from rayrdma.replication.serde.values import MSGPACK_TYPES, PICKLE_PREFIX, PICKLE_PREFIXES, dump, load, load_received
 
@@ -102,7 +102,7 @@ def unpack(answer: bytes, kind: type | None = None) -> Any:
     """
     try:
         value = load_received(answer, kind)
-    except MissingMember as error:
+    except Misfit as error:
         raise AttributeError(f"the call was executed, but its result cannot be loaded, because {error}") from None
     except Exception as error:
         raise load_error_type(error)(

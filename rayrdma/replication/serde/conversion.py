@@ -30,6 +30,7 @@ from rayrdma.replication.serde.fitting import ClassChanges, find_dropped, keeps_
 from rayrdma.replication.serde.paths import attributes_of
 from rayrdma.replication.serde.pickling import CloudPickler
 from rayrdma.replication.serde.script_classes import (
+    Misfit,
     MissingMember,
     find_member,
     find_upgraded_member,
@@ -180,6 +181,8 @@ def load_with_classes(data: bytes, kind: type, others: list[type], parts: list[A
             f"nothing was upgraded, because the new version lacks {error.member}, which the state holds; keep that "
             "member, or make it an alias of the one that replaces it"
         ) from None
+    except Misfit as error:
+        raise UsageError(f"nothing was upgraded, because {error}") from None
     finally:
         _CLASSES.reset(token)
     if parts is not None:
@@ -305,13 +308,18 @@ def _counterpart(named: dict[str, Any], kind: type) -> type:
 
 def members_in(value: Any) -> list[Enum]:
     """Return the Enum members in a value, in the order of its pickle."""
+    return [part for part in parts_of(value) if issubclass(type(part), Enum)]
+
+
+def parts_of(value: Any) -> list[Any]:
+    """Return the objects in a value, apart from built-in scalars and containers."""
     found: list[Any] = []
-    state_pieces(value, partial(_Finder, lambda part: issubclass(type(part), Enum), found, _Finder))
+    state_pieces(value, partial(_Finder, lambda part: True, found, _Finder))
     return found
 
 
 def missing_field_error(value: Any) -> str:
-    """Return which field a part of a pending message lacks, or an empty string. Only the state gets defaults."""
+    """Return which field a part of a pending message lacks, or an empty string."""
     found = [""]
     state_pieces(value, partial(_MissingFieldFinder, found))
     return found[-1]
@@ -340,12 +348,11 @@ def _missing_field_of(part: Any) -> str:
     kind = type(part)
     if is_dataclass(kind):
         missing = [field.name for field in fields(kind) if field.init and not hasattr(part, field.name)]
-        remedy = f"give it a plain default (not a default_factory), or set it in {kind.__name__}.__setstate__"
     elif hasattr(kind, "__pydantic_fields__"):  # unlike a dataclass, a model keeps no defaults on its class
         missing = [name for name in kind.__pydantic_fields__ if name not in vars(part)]
-        remedy = f"define {kind.__name__}.__setstate__, and after calling super() set it with vars(self).setdefault"
     else:
         return ""
     if not missing:
         return ""
+    remedy = f"give it a default, or set it in {kind.__name__}.__setstate__ if the class has one"
     return f"{kind.__name__}.{missing[0]} is a new field, which existing {kind.__name__} instances would lack; {remedy}"

@@ -31,7 +31,7 @@ FORMAT_WITH_NAMES = 8
 def reduce_module_member(member: Enum) -> Any:
     """Reduce a member of an Enum in one of the user's modules to its name. Return NotImplemented for any other."""
     cls = type(member)
-    if not _is_users(cls) or _replays_a_release():
+    if not _is_users(cls) or replays_a_release():
         return NotImplemented
     if combination := split_flags(member):
         return join_flags, (cls, *combination)
@@ -46,7 +46,7 @@ def reduce_member(member: Enum) -> Any:
     assign_id(cls)
     if not has_stable_id(cls):  # upgrades that a release has stored must replay as they ran
         return NotImplemented
-    return reduce_by_name(member) if _replays_a_release() else reduce_by_meaning(member)
+    return reduce_by_name(member) if replays_a_release() else reduce_by_meaning(member)
 
 
 def reduce_by_meaning(member: Enum) -> Any:
@@ -92,7 +92,8 @@ def convert_member(member: Enum, cls: Any) -> Any:
     return reduce(or_, [convert_member(flag, cls) for flag in arguments[1]])
 
 
-def _replays_a_release() -> bool:
+def replays_a_release() -> bool:
+    """Return whether this thread replays a command that a release before 0.6.0 has stored."""
     context = RUNNING_METHOD.get(None)
     return context is not None and context.moment.format < FORMAT_WITH_NAMES
 

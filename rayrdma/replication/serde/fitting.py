@@ -21,6 +21,7 @@ from rayrdma.replication.serde.declared import (
     values_of,
 )
 from rayrdma.replication.serde.paths import attributes_of
+from rayrdma.replication.serde.records import keeps_order, record_reducer
 from rayrdma.replication.serde.script_classes import positional_fields
 
 
@@ -42,11 +43,13 @@ class _Change(NamedTuple):
 class ClassChanges:
     """The changes of the attributes of some classes, each given as a pair of its old and its new version.
 
+    Args:
+        keeps_old_code: whether waiting functions finish with their old code, which may unpack a tuple by position.
     Attributes:
         by_class: the change of each new class to which old instances may not fit.
     """
 
-    def __init__(self, pairs: Iterable[tuple[type, type]]) -> None:
+    def __init__(self, pairs: Iterable[tuple[type, type]], keeps_old_code: bool = False) -> None:
         self.by_class: dict[type, _Change] = {}
         for old, new in pairs:
             if old is new or not isinstance(new, type) or issubclass(new, Enum):
@@ -54,7 +57,9 @@ class ClassChanges:
             before, after = declared_attributes(old), declared_attributes(new)
             added = {name: each for name, each in after.items() if name not in before and _needs_value(new, name)}
             removed = [name for name in before if name not in after]
-            moves_fields = not keeps_positions(old, new) or _moves_struct_fields(old, new)
+            is_named = all(map(record_reducer, (old, new)))
+            may_move = is_named and not (keeps_old_code and issubclass(new, tuple))
+            moves_fields = not may_move and (not keeps_positions(old, new) or _moves_struct_fields(old, new))
             if added or moves_fields:
                 self.by_class[new] = _Change(added, removed, constructor_parameters(old), moves_fields)
 
@@ -93,16 +98,12 @@ def keeps_positions(old: type, new: type) -> bool:
     required = len(new_fields) - len(getattr(new, "_field_defaults", ()))
     if is_dataclass(new) and new_fields[: len(old_fields)] == old_fields:  # `ClassChanges` fills in the others
         required = len(old_fields) or required
-    return required <= len(old_fields) <= len(new_fields) and _keeps_order(old_fields, new_fields)
-
-
-def _keeps_order(old_fields: tuple[str, ...], new_fields: tuple[str, ...]) -> bool:
-    return all(old_fields.index(name) == position for position, name in enumerate(new_fields) if name in old_fields)
+    return required <= len(old_fields) <= len(new_fields) and keeps_order(old_fields, new_fields)
 
 
 def _moves_struct_fields(old: type, new: type) -> bool:
     """Return whether a class is a ``msgspec.Struct``, which is pickled by position too, and its fields have moved."""
-    return not _keeps_order(getattr(old, "__struct_fields__", ()), getattr(new, "__struct_fields__", ()))
+    return not keeps_order(getattr(old, "__struct_fields__", ()), getattr(new, "__struct_fields__", ()))
 
 
 def _needs_value(cls: type, name: str) -> bool:

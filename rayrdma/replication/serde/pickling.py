@@ -26,6 +26,7 @@ from rayrdma.replication.serde.context_variables import reduce_variable
 from rayrdma.replication.serde.definitions import is_importable
 from rayrdma.replication.serde.enum_members import reduce_member, reduce_module_member
 from rayrdma.replication.serde.global_generators import METHOD_TYPES, reduce_generator_function
+from rayrdma.replication.serde.records import record_reducer, reduce_record
 from rayrdma.replication.serde.registered import has_serializer, reduce_sent
 from rayrdma.replication.serde.script_classes import assign_id
 
@@ -89,7 +90,7 @@ class Pickler(pickle.Pickler):
             return reduce_generator_function(part)
         if issubclass(type(part), Enum):
             return reduce_module_member(part)
-        return _reduce_exception(part) if isinstance(part, BaseException) else NotImplemented
+        return _reduce_exception(part) if isinstance(part, BaseException) else reduce_record(part)
 
 
 class CloudPickler(cloudpickle.CloudPickler):  # type: ignore[misc]
@@ -117,6 +118,8 @@ class CloudPickler(cloudpickle.CloudPickler):  # type: ignore[misc]
             return reduce_module_member(part) if is_importable(type(part)) else reduce_member(part)
         if issubclass(type(part), type):
             assign_id(part)
+        elif (reduced := reduce_record(part)) is not NotImplemented:
+            return reduced
         return _reduce_exception(part) if isinstance(part, BaseException) else super().reducer_override(part)
 
 
@@ -124,7 +127,8 @@ class CloudPickler(cloudpickle.CloudPickler):  # type: ignore[misc]
 def is_ordinary(kind: type) -> bool:
     """Return whether these picklers leave a type's instances to pickle, unless it has one of their ``reducers``."""
     is_proxy = any("__class__" in vars(base) for base in kind.__mro__[:-1])
-    return not (is_proxy or kind in METHOD_TYPES or issubclass(kind, type | FunctionType | BaseException | Enum))
+    is_special = kind in METHOD_TYPES or issubclass(kind, type | FunctionType | BaseException | Enum)
+    return not (is_proxy or is_special or record_reducer(kind))
 
 
 class _ReducersOfPickle(dict[type, Callable[[Any], Any] | None]):

@@ -39,8 +39,15 @@ Table: TypeAlias = dict[str, list[type]]
 """The classes of a receiver by their name keys. The preferred one comes last."""
 
 
-class MissingMember(AttributeError):
-    """A value has an Enum member that the receiver's version of the class lacks. The message has the remedy."""
+UPDATE_RECEIVER = "give the receiver the new code: upgrade an actor, or restart the cluster of a stored primitive"
+
+
+class Misfit(AttributeError):
+    """A value of another release does not fit the receiver's version of its class. The message has the remedy."""
+
+
+class MissingMember(Misfit):
+    """A value has an Enum member that the receiver's version of the class lacks."""
 
     member = ""
 
@@ -97,8 +104,8 @@ def find_member(cls: type[Enum], name: str, value: Any, senders_names: tuple[str
             if member._value_ == value and member._name_ not in senders_names:
                 return member
     error = MissingMember(
-        f"the receiver's {cls.__name__} has no member {name}; upgrade the actor if that member is new, or keep it, "
-        "if necessary as an alias"
+        f"the receiver's {cls.__name__} has no member {name}; keep that member, if only as an alias, or "
+        f"{UPDATE_RECEIVER}"
     )
     error.member = f"{cls.__name__}.{name}"
     raise error

@@ -23,11 +23,13 @@ from rayrdma.replication.blobs.pickles import Unpickler
 from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.serde.definitions import is_importable, used_globals
 from rayrdma.replication.serde.digest import digest
+from rayrdma.replication.serde.enum_members import replays_a_release
 from rayrdma.replication.serde.old_pickles import load_repairing
 from rayrdma.replication.serde.pandas_objects import is_pandas
 from rayrdma.replication.serde.paths import named_parts
 from rayrdma.replication.serde.payloads import mentions
 from rayrdma.replication.serde.pickling import Pickler, Reducers, dumps, load_keeping_classes, recreate_exception
+from rayrdma.replication.serde.records import RecordUnpickler, fill_fields
 from rayrdma.replication.serde.references import RECEIVER
 from rayrdma.replication.serde.refusals import CannotKeep
 from rayrdma.replication.serde.script_classes import CLASS_BY_VALUE, ReceivingUnpickler
@@ -113,7 +115,7 @@ def load(data: bytes) -> Any:
 
 
 def load_received(data: bytes, kind: type | None = None) -> Any:
-    """Load arguments or a result, with the receiver's own versions of a script's classes.
+    """Load arguments or a result, with the receiver's own versions of a script's classes, and their defaults.
 
     Args:
         kind: the class of the actor that receives the value; None if a caller does.
@@ -122,9 +124,20 @@ def load_received(data: bytes, kind: type | None = None) -> Any:
         return _decode(data)
     token = RECEIVER.set(kind)
     try:
-        return ReceivingUnpickler(data, kind).load() if mentions(data, CLASS_BY_VALUE) else load(data)
+        if not mentions(data, CLASS_BY_VALUE):
+            return RecordUnpickler(data).load() if mentions(data, pickle.STACK_GLOBAL) and _fills(kind) else load(data)
+        value = (unpickler := ReceivingUnpickler(data, kind)).load()
+        if _fills(kind):
+            fill_fields(unpickler.memo.copy().values())
+        return value
     finally:
         RECEIVER.reset(token)
+
+
+def _fills(kind: type | None) -> bool:
+    # A primitive only passes its items on, and its release may be older than both the sender's and the reader's.
+    is_primitive = kind is not None and kind.__module__.startswith("rayrdma.")
+    return not (is_primitive or replays_a_release())
 
 
 def load_own(data: bytes) -> Any:

@@ -54,7 +54,7 @@ from rayrdma.replication.serde.finalizers import disarm
 from rayrdma.replication.serde.inputs import FailedInput, dump_result
 from rayrdma.replication.serde.payloads import MIN_PAYLOAD_BYTES, mentions
 from rayrdma.replication.serde.references import Reference
-from rayrdma.replication.serde.script_classes import CLASS_BY_VALUE, MissingMember
+from rayrdma.replication.serde.script_classes import CLASS_BY_VALUE, Misfit
 from rayrdma.replication.serde.values import (
     MSGPACK_TYPES,
     check_copyable,
@@ -418,7 +418,7 @@ class ActorMachine:
                     f"this process cannot load the arguments of a call that was already executed: {error}; "
                     "reinstall the missing module or class"
                 ) from None
-            if isinstance(error, MissingMember):
+            if isinstance(error, Misfit):
                 raise AttributeError(f"the call was not executed, because {error}") from None
             raise load_error_type(error)(
                 f"the call was not executed, because the replicas cannot load its arguments: {error}; import their "

@@ -15,7 +15,8 @@ from rayrdma.model.errors import UsageError
 from rayrdma.replication.blobs.pickles import without_buffers
 from rayrdma.replication.serde.array_arguments import ARGUMENT_REDUCERS
 from rayrdma.replication.serde.calls import Raised, may_import
-from rayrdma.replication.serde.conversion import members_in, missing_field_error, with_classes_of
+from rayrdma.replication.serde.conversion import members_in, missing_field_error, parts_of, with_classes_of
+from rayrdma.replication.serde.records import fill_fields
 from rayrdma.replication.serde.values import dump, load
 from rayrdma.replication.state_machine.context import current_context
 from rayrdma.replication.state_machine.outbox import Outbox
@@ -97,8 +98,11 @@ def _incompatibility(receiver: Receiver, message: Message, value: Any) -> str:
     cls = type(value)
     if receiver == ITSELF and not inspect.isroutine(getattr(cls, message.method, None)):
         return "the new version has no such method"
+    has_classes = may_import(message.arguments) or may_import(message.answer)
     try:
         args, kwargs = _load_call_arguments(message, cls if receiver == ITSELF else None)
+        if has_classes:
+            fill_fields(parts_of((args, kwargs)))
     except Exception as error:
         return f"the new version cannot load it ({type(error).__name__}: {' '.join(str(error).split())})"
     if receiver == ITSELF:
@@ -107,7 +111,7 @@ def _incompatibility(receiver: Receiver, message: Message, value: Any) -> str:
             _bind(method, args, kwargs)
         except TypeError as error:
             return f"its arguments do not fit the new signature ({error})"
-    return missing_field_error((args, kwargs)) if may_import(message.arguments) or may_import(message.answer) else ""
+    return missing_field_error((args, kwargs)) if has_classes else ""
 
 
 def _bind(method: Any, args: list[Any], kwargs: dict[str, Any]) -> None:

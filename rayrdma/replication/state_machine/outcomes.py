@@ -254,8 +254,8 @@ def replay_remedy(name: str) -> str:
     """Return the advice at the end of a `ReplayDiffers` message for the actor ``name``."""
     accept = shlex.join(("rayrdma", "accept-replay", name))
     return (
-        "if a library has changed, restore the actor once with the old one; if a method is not deterministic or a read "
-        f"changes the state, keep the different state with `{accept}`"
+        "if a library or the class of a value has changed, restore the actor once with the old one; if a method is not "
+        f"deterministic or a read changes the state, keep the different state with `{accept}`"
     )
 
 

@@ -214,7 +214,8 @@ def test_the_defaults_of_attrs_and_of_pydantics_private_attributes(deploy, waits
             "lose the values of stage",
         ),
         ([("stage: Stage", "phase: Stage = Stage.NEW")], "lose the values of stage"),
-        ([("left: int\n    right: int", "right: int\n    left: int")], "Pair is pickled without the names"),
+        ([("right: int", "middle: int\n    right: int")], "Pair .*lacks a field|Pair is pickled without the names"),
+        ([("    right: int", "")], "Pair has no field right|Pair is pickled without the names"),
         ([migration("vars(new).update(old); del new.stock")], r"does not set stock|replaces Shop\.stock"),
     ],
 )
@@ -303,3 +304,104 @@ def test_a_combination_of_a_scripts_flags_keeps_them():
     received, _ = load_received(pack(shop.rights), new["Shop"])
     for rights in received, SerializedInstance(shop, new["Shop"]).rebuild().rights:
         assert [(type(each), each.value) for each in rights] == [(new["Right"], bits) for bits in (6, 258, 0)]
+
+
+RECORDS = """
+import asyncio, dataclasses, enum, typing
+import attrs, msgspec, pydantic
+
+class Stage(enum.Enum):
+    NEW = enum.auto()
+    SHIPPED = enum.auto()
+
+{header}
+    size: int
+    # more fields
+    weight: int = 0
+
+class Shop:
+    def __init__(self):
+        self.record = Record(size=1, weight=2)
+
+    def put(self, record):
+        self.record = record
+
+    async def wait(self):
+        await asyncio.Event().wait()
+"""
+HEADERS = {
+    "@dataclasses.dataclass\nclass Record:": "dataclasses.field(default_factory=tuple)",
+    "@dataclasses.dataclass(slots=True)\nclass Record:": "()",
+    "@dataclasses.dataclass(slots=True, frozen=True)\nclass Record:": "()",
+    "@attrs.define\nclass Record:": "attrs.Factory(tuple)",
+    "class Record(pydantic.BaseModel):": "()",
+    "class Record(typing.NamedTuple):": "()",
+    "class Record(msgspec.Struct):": "()",
+}
+
+
+@pytest.mark.parametrize("deploy", ["module"], indirect=True)
+@pytest.mark.parametrize("waits", [False, True])
+@pytest.mark.parametrize("header", HEADERS)
+def test_an_inserted_field_gets_its_default_in_the_state_and_from_an_older_caller(deploy, header, waits):
+    shop = deploy(RECORDS.format(header=header))
+    if waits:
+        shop.start("wait")
+    arguments = pack((shop.value.record,))
+    edit = more("fields", f"tags: tuple = {HEADERS[header]}")
+    if waits and "NamedTuple" in header:  # the waiting code may unpack it
+        with pytest.raises(rayrdma.UsageError, match="keep its fields in their places"):
+            shop.upgrade(edit)
+        return
+    shop.upgrade(edit)
+    expected = type(shop.value)().record
+    assert shop.value.record == expected
+    unpack(shop.machine.call("put", arguments, shop.moment()))
+    assert shop.value.record == expected
+
+
+@pytest.mark.parametrize("deploy", ["module"], indirect=True)
+@pytest.mark.parametrize(
+    ("decorator", "edit", "message"),
+    [
+        ("dataclasses.dataclass", ("weight", "grams"), "may be another name for its weight"),
+        ("attrs.define", ("weight", "grams"), "may be another name for its weight"),
+        (
+            "dataclasses.dataclass",
+            more("fields", "n: int = 0 | def __post_init__(self): self.n = self.size"),
+            "which __post_init__ sets",
+        ),
+    ],
+)
+def test_an_argument_gets_no_default_in_place_of_another_value(deploy, decorator, edit, message):
+    shop = deploy(RECORDS.format(header=f"@{decorator}\nclass Record:"))
+    arguments = pack((shop.value.record,))
+    shop.call("put", None)
+    shop.upgrade(edit)
+    with pytest.raises(AttributeError, match=f"^the call was not executed, because .*{message}; set it in"):
+        unpack(shop.machine.call("put", arguments, shop.moment()))
+
+
+@pytest.mark.parametrize("deploy", ["module"], indirect=True)
+def test_a_caller_ignores_a_field_that_an_actor_would_lose(deploy):
+    shop = deploy(RECORDS.format(header="class Record(typing.NamedTuple):"))
+    packed = pack((shop.value.record,))
+    shop.call("put", None)
+    shop.upgrade(("    weight: int = 0", ""))
+    assert load_received(packed)[0] == ((1,),)
+    with pytest.raises(AttributeError, match="Record has no field weight"):
+        unpack(shop.machine.call("put", packed, shop.moment()))
+
+
+@pytest.mark.parametrize("deploy", ["module"], indirect=True)
+def test_a_model_that_holds_the_numbers_of_members_keeps_their_meaning(deploy):
+    header = "class Record(pydantic.BaseModel, use_enum_values=True):\n    stages: list[Stage] | None = [2]"
+    shop = deploy(RECORDS.format(header=header))
+    packed = pack((shop.value.record,))
+    with pytest.raises(rayrdma.UsageError, match=r"^nothing was upgraded, .*Stage\.SHIPPED is no longer 2; keep"):
+        shop.upgrade(INSERTED_MEMBER)
+    shop.upgrade(("SHIPPED = enum.auto()", "SHIPPED = enum.auto()\n    LOST = enum.auto()"))
+    shop.call("put", None)
+    shop.upgrade(INSERTED_MEMBER)
+    with pytest.raises(AttributeError, match="is no longer 2"):
+        load_received(packed)

@@ -56,7 +56,8 @@ CHANGES = {
     "class": ("Note", "Letter"),
     "member": ('FAX = "fax"', 'FAX = "telefax"'),
     "value": ('MAIL = "mail"\n    FAX = "fax"', 'MAIL = "fax"\n    FAX = "mail"'),
-    "field": ("    way: Way\n", "    way: Way\n    tags: list = dataclasses.field(default_factory=list)\n"),
+    "default": ("    way: Way\n", "    way: Way\n    tags: list = dataclasses.field(default_factory=list)\n"),
+    "field": ("    way: Way\n", "    way: Way\n    tags: list\n"),
     "signature": ("self, note", "self, tone, note"),
     "method": ("def (remind|got)", r"def new_\1"),
 }
@@ -147,7 +148,7 @@ def test_an_upgrade_is_refused_or_the_message_works(tmp_path, source):
             assert (refusal, len(delivered)) == (None, 1), (name, way)
             continue
         assert delivered == [True], (name, way, refusal)
-        if name == "compatible" or (name in ("member", "value") and source != "released"):
+        if name in ("compatible", "default") or (name in ("member", "value") and source != "released"):
             assert refusal is None
         else:
             assert REASONS[name] in str(refusal), (name, way)
