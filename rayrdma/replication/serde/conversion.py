@@ -13,9 +13,10 @@ from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import fields, is_dataclass
 from enum import Enum
-from functools import partial
+from functools import lru_cache, partial
 from inspect import getattr_static, getclosurevars
 from io import BytesIO
+from traceback import extract_tb
 from types import FunctionType, MethodType
 from typing import Any
 from weakref import WeakSet
@@ -29,6 +30,7 @@ from rayrdma.replication.serde.finalizers import disarm
 from rayrdma.replication.serde.fitting import ClassChanges, find_dropped, keeps_positions
 from rayrdma.replication.serde.paths import attributes_of
 from rayrdma.replication.serde.pickling import CloudPickler
+from rayrdma.replication.serde.records import fill_fields, set_state
 from rayrdma.replication.serde.script_classes import (
     Misfit,
     MissingMember,
@@ -183,6 +185,13 @@ def load_with_classes(data: bytes, kind: type, others: list[type], parts: list[A
         ) from None
     except Misfit as error:
         raise UsageError(f"nothing was upgraded, because {error}") from None
+    except AttributeError as error:
+        if extract_tb(error.__traceback__)[-1].name != "__hash__":
+            raise
+        raise UsageError(
+            f"nothing was upgraded, because a key of a dict or a set cannot be hashed ({error}); set that attribute in "
+            "__setstate__ of the key's class"
+        ) from None
     finally:
         _CLASSES.reset(token)
     if parts is not None:
@@ -232,6 +241,9 @@ class _Writer(CloudPickler):
             return reduce_by_meaning(part)
         if not isinstance(part, type) or (part is not self.classes[0] and is_importable(part)):
             reduced = super().reducer_override(part)
+            kind: type = type(part)
+            if self.by_name and _has_slots_or_hash(kind) and kind not in self.dispatch_table:
+                return _with_converting_setter(part, reduced)
             if type(reduced) is tuple and reduced[0] is join_flags:  # releases up to 0.5.0 kept a combination's name
                 reduced = reduce_by_name(part)
             if type(reduced) is tuple and reduced[0] is find_member:
@@ -241,6 +253,39 @@ class _Writer(CloudPickler):
         if part not in self.classes:
             self.classes.append(part)
         return _class, (self.classes.index(part),)
+
+
+@lru_cache(maxsize=1024)
+def _has_slots_or_hash(kind: type) -> bool:
+    """Return whether pickle may fail to load an instance of a class that has gained or lost an attribute."""
+    return _may_change(kind) and (type(kind.__hash__) is FunctionType or bool(getattr(kind, "__slots__", ())))
+
+
+def _with_converting_setter(part: Any, reduced: Any) -> Any:
+    if reduced is NotImplemented:
+        reduced = part.__reduce_ex__(pickle.HIGHEST_PROTOCOL)
+    if isinstance(reduced, str):
+        return reduced
+    function, arguments, state, items, pairs, setter = (*reduced, None, None, None, None)[:6]
+    return function, arguments, state, items, pairs, _converting(setter or set_state)
+
+
+@lru_cache(maxsize=16)
+def _converting(setter: Callable[[Any, Any], None]) -> Callable[[Any, Any], None]:
+    """Return the same object for each instance, so that a pickle contains it only once."""
+    return partial(_set_converted_state, setter)
+
+
+def _set_converted_state(setter: Callable[[Any, Any], None], part: Any, state: Any) -> None:
+    setter(part, state)
+    try:
+        hash(part)
+    except AttributeError as error:
+        if error.obj is part:  # pickle may hash it as a key, long before `ClassChanges` fills in the defaults
+            with suppress(Misfit):  # unless it is a key, migrate may still set the field
+                fill_fields([part])
+    except Exception:  # it is not a key
+        pass
 
 
 class MethodWriter(_Writer):

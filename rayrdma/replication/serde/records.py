@@ -14,7 +14,7 @@ from __future__ import annotations
 import copyreg
 import pickle
 import sys
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from enum import Enum
 from functools import lru_cache, partial
 from inspect import getattr_static
@@ -145,11 +145,14 @@ def set_fields(part: Any, state: tuple[Any, ...]) -> None:
 
 def set_attrs_state(part: Any, state: dict[str, Any]) -> None:
     """Set the state of an attrs class with slots. Stored pickles refer to this function."""
-    cls: type = type(part)
+    _check_not_renamed(type(part), state)
     set_state(part, state)
-    # Its __setstate__ has dropped the unknown names, so `fill_fields` could not see a renaming.
-    if missing := [name for name in _expected_fields(cls) if name not in state]:
-        for name in (name for name in state if not hasattr(cls, name)):
+
+
+def _check_not_renamed(cls: type, names: Collection[str]) -> None:
+    """Raise Misfit if a record may have renamed a slot. Once the value is dropped, `fill_fields` cannot see that."""
+    if missing := [name for name in _expected_fields(cls) if name not in names]:
+        for name in (name for name in names if not hasattr(cls, name)):
             raise _lacks(cls, missing[0], f"which may be another name for its {name}")
 
 
@@ -173,12 +176,14 @@ def set_state(part: Any, state: Any) -> None:
         part.__setstate__(state)
         return
     in_dict, in_slots = state if type(state) is tuple else (state, {})
-    has_dict = bool(cls.__dictoffset__)
-    if has_dict:
+    if cls.__dictoffset__:
         vars(part).update(in_dict or {})
-    for name, value in (in_slots if has_dict else (in_dict or {}) | in_slots).items():
-        if has_dict or hasattr(cls, name):
-            object.__setattr__(part, name, value)
+    else:
+        in_slots = (in_dict or {}) | in_slots
+        _check_not_renamed(cls, in_slots)
+    for name, value in in_slots.items():
+        if cls.__dictoffset__ or hasattr(cls, name):
+            setattr(part, name, value)
 
 
 def _by_current_names(cls: type, names: Names, values: Sequence[Any]) -> dict[str, Any]:

@@ -405,3 +405,38 @@ def test_a_model_that_holds_the_numbers_of_members_keeps_their_meaning(deploy):
     shop.upgrade(INSERTED_MEMBER)
     with pytest.raises(AttributeError, match="is no longer 2"):
         load_received(packed)
+
+
+KEYED = "self.record = Record(size=1, weight=2)", "self.record = {Record(size=1, weight=2): 'a'}"
+
+
+@pytest.mark.parametrize("deploy", ["module"], indirect=True)
+@pytest.mark.parametrize("waits", [False, True])
+@pytest.mark.parametrize(
+    ("decorator", "default"),
+    [
+        ("dataclasses.dataclass(frozen=True)", "dataclasses.field(default_factory=tuple)"),
+        ("dataclasses.dataclass(frozen=True, slots=True)", "()"),
+        ("dataclasses.dataclass(unsafe_hash=True, slots=True)", "()"),
+        ("attrs.frozen", "()"),
+        ("attrs.frozen(slots=False)", "()"),
+    ],
+)
+def test_a_key_gets_its_default_before_it_is_hashed(deploy, decorator, default, waits):
+    shop = deploy(RECORDS.format(header=f"@{decorator}\nclass Record:").replace(*KEYED))
+    if waits:
+        shop.start("wait")
+    with pytest.raises(rayrdma.UsageError, match=r"^nothing was upgraded, .*tags.*__setstate__"):
+        shop.upgrade(more("fields", "tags: tuple"))
+    shop.upgrade(more("fields", f"tags: tuple = {default}"))
+    assert shop.value.record == type(shop.value)().record
+
+
+@pytest.mark.parametrize("deploy", ["module"], indirect=True)
+@pytest.mark.parametrize("options", ["slots=True", "slots=True, unsafe_hash=True"])
+def test_a_slot_can_be_removed_but_not_renamed(deploy, options):
+    shop = deploy(RECORDS.format(header=f"@dataclasses.dataclass({options})\nclass Record:"))
+    with pytest.raises(rayrdma.UsageError, match=r"^nothing was upgraded, .*weight"):
+        shop.upgrade(("weight", "grams"))
+    shop.upgrade(("    weight: int = 0", ""), (", weight=2", ""))
+    assert shop.value.record == type(shop.value)().record
