@@ -22,7 +22,7 @@ from fractions import Fraction
 from functools import partial
 from inspect import Parameter, getattr_static, iscoroutinefunction, signature, unwrap
 from itertools import accumulate, pairwise
-from types import FunctionType, MemberDescriptorType, ModuleType
+from types import CodeType, FunctionType, MemberDescriptorType, ModuleType
 from typing import Any, NamedTuple, TypeAlias
 
 from rayrdma.replication.serde.digest import MARSHAL_TYPES
@@ -66,7 +66,9 @@ class Attribute(NamedTuple):
     setter: str = ""
 
 
-class _Step(NamedTuple):
+class Step(NamedTuple):
+    """An instruction, with the number of values that it adds to the stack."""
+
     name: str
     value: Any
     offset: int
@@ -75,7 +77,7 @@ class _Step(NamedTuple):
 
 def declared_attributes(cls: type) -> dict[str, Attribute]:
     """Return the attributes that a class's fields and its constructor give an instance."""
-    functions = [(function, [*_steps_of(function)]) for function in _construction_code(cls)]
+    functions = [(function, [*steps_of(function.__code__)]) for function in construction_code(cls)]
     uses = Counter(step.value for _, steps in functions for step in steps if step.name.endswith(("_ATTR", "_METHOD")))
     found: dict[str, Attribute] = {}
     for function, steps in functions:
@@ -95,7 +97,7 @@ def declared_attributes(cls: type) -> dict[str, Attribute]:
 
 def constructor_parameters(cls: type) -> set[str]:
     """Return the names of the parameters of a class's constructors."""
-    return {name for function in _construction_code(cls) for name in signature(function).parameters}
+    return {name for function in construction_code(cls) for name in signature(function).parameters}
 
 
 def fields_of(cls: type) -> Iterator[tuple[str, Default | None]]:
@@ -147,7 +149,7 @@ def _same(value: Any) -> Any:
     return value
 
 
-def _construction_code(cls: type) -> list[FunctionType]:
+def construction_code(cls: type) -> list[FunctionType]:
     """Return a class's constructors, and the ordinary methods that they name, also indirectly."""
     names = [*_CONSTRUCTORS]
     found: list[FunctionType] = []
@@ -172,10 +174,10 @@ def _is_generated(function: FunctionType) -> bool:
     return code.co_qualname.startswith("__create_fn__") or code.co_filename.startswith("<attrs generated")
 
 
-def _steps_of(function: FunctionType) -> Iterator[_Step]:
+def steps_of(code: CodeType) -> Iterator[Step]:
     """Yield a function's instructions, with one name for the many ways in which Python loads a variable."""
     prefix = None
-    for each in dis.get_instructions(function):
+    for each in dis.get_instructions(code):
         if prefix is not None:  # an instruction starts with its prefixes, without which it has another argument
             each, prefix = each._replace(offset=prefix), None
         if each.opname == "EXTENDED_ARG":
@@ -183,25 +185,25 @@ def _steps_of(function: FunctionType) -> Iterator[_Step]:
             continue
         names = each.argval if isinstance(each.argval, tuple) else (each.argval,)
         if each.opname.startswith(("LOAD_FAST", "LOAD_DEREF")):
-            yield from (_Step("LOAD_LOCAL", name, each.offset, 1) for name in names)
+            yield from (Step("LOAD_LOCAL", name, each.offset, 1) for name in names)
         elif each.opname.startswith(("STORE_FAST", "STORE_DEREF")):
-            yield _Step("STORE_LOCAL", names[0], each.offset, -1)
+            yield Step("STORE_LOCAL", names[0], each.offset, -1)
             second = ("LOAD_LOCAL", 1) if "LOAD" in each.opname else ("STORE_LOCAL", -1)
-            yield from (_Step(second[0], name, each.offset, second[1]) for name in names[1:])
+            yield from (Step(second[0], name, each.offset, second[1]) for name in names[1:])
         elif each.opcode in dis.hasjrel:
-            yield _Step("JUMP", each.argval, each.offset, 0)
+            yield Step("JUMP", each.argval, each.offset, 0)
         else:
-            yield _Step(each.opname, each.argval, each.offset, dis.stack_effect(each.opcode, each.arg))
+            yield Step(each.opname, each.argval, each.offset, dis.stack_effect(each.opcode, each.arg))
 
 
-def _always_runs(steps: list[_Step], store: _Step) -> bool:
+def _always_runs(steps: list[Step], store: Step) -> bool:
     """Return whether no branch leads past an instruction."""
     earlier = [step for step in steps if step.offset < store.offset]
     jumps_past = any(step.name == "JUMP" and step.value > store.offset for step in earlier)
     return not jumps_past and not any(step.name.startswith("RETURN") for step in earlier)
 
 
-def _assignments(function: FunctionType, steps: list[_Step]) -> Iterator[tuple[str, _Step, Default | None, str]]:
+def _assignments(function: FunctionType, steps: list[Step]) -> Iterator[tuple[str, Step, Default | None, str]]:
     """Yield each attribute that a method gives ``self``, with the instruction, the default and its parameter."""
     own = function.__code__.co_varnames[:1]
     for index, (previous, step, following) in enumerate(zip(steps, steps[1:], steps[2:], strict=False), 1):
@@ -218,7 +220,7 @@ def _assignments(function: FunctionType, steps: list[_Step]) -> Iterator[tuple[s
             yield step.value, step, None, ""
 
 
-def _value_of_target(steps: list[_Step], target: int) -> list[_Step]:
+def _value_of_target(steps: list[Step], target: int) -> list[Step]:
     """Return the instructions of an assignment up to one of its targets. They discard the other targets' values."""
     merged = [*steps]
     for index, (owner, store) in enumerate(pairwise(steps)):
@@ -239,7 +241,7 @@ def _value_of_target(steps: list[_Step], target: int) -> list[_Step]:
 
 
 def _default_of(
-    function: FunctionType, steps: list[_Step], expression: list[_Step], end: _Step
+    function: FunctionType, steps: list[Step], expression: list[Step], end: Step
 ) -> tuple[Default | None, str]:
     """Return the default that an expression before ``end`` computes, if any, and the parameter that has it."""
     # A jump into it shows that it is only the last operand of ``if`` or ``or``.
@@ -257,7 +259,7 @@ def _default_of(
     return partial(_evaluate, function, expression, end.offset), ""
 
 
-def _is_complete(expression: list[_Step]) -> bool:
+def _is_complete(expression: list[Step]) -> bool:
     """Return whether some instructions use only the values that they have pushed. Others would crash `_evaluate`."""
     depth = 0
     for step in expression:
@@ -268,10 +270,10 @@ def _is_complete(expression: list[_Step]) -> bool:
     return depth > 0
 
 
-def _is_harmless(function: FunctionType, expression: list[_Step]) -> bool:
+def _is_harmless(function: FunctionType, expression: list[Step]) -> bool:
     """Return whether an expression consists of literals, constants, Enum members and `_HARMLESS_CLASSES`."""
     named: list[Any] = []
-    for previous, step in pairwise([_Step("", None, 0, 0), *expression]):
+    for previous, step in pairwise([Step("", None, 0, 0), *expression]):
         if step.name == "LOAD_GLOBAL":
             named.append(function.__globals__.get(step.value, getattr(builtins, step.value, MISSING)))
         elif step.name in ("LOAD_ATTR", "LOAD_METHOD"):
@@ -292,13 +294,11 @@ def _is_immutable(value: Any) -> bool:
 
 def _is_harmless_call(callee: Any) -> bool:
     if isinstance(callee, type) and is_dataclass(callee):
-        return not _construction_code(callee) and all(
-            each is None or is_constant(each) for _, each in fields_of(callee)
-        )
+        return not construction_code(callee) and all(each is None or is_constant(each) for _, each in fields_of(callee))
     return isinstance(callee, type(Enum)) or any(callee is each for each in (*_HARMLESS_CLASSES, _FROM_KEYS))
 
 
-def _evaluate(function: FunctionType, expression: list[_Step], end: int) -> Any:
+def _evaluate(function: FunctionType, expression: list[Step], end: int) -> Any:
     """Run a part of a function's bytecode that has no jumps or variables, and return the value that it pushes last."""
     code = function.__code__
     instructions = bytearray([dis.opmap["RESUME"], 0])

@@ -23,6 +23,7 @@ from rayrdma.replication.serde.declared import (
 from rayrdma.replication.serde.paths import attributes_of
 from rayrdma.replication.serde.records import keeps_order, record_reducer
 from rayrdma.replication.serde.script_classes import positional_fields
+from rayrdma.replication.serde.started_tasks import new_task
 
 
 class _Change(NamedTuple):
@@ -32,12 +33,14 @@ class _Change(NamedTuple):
         added, removed: the attributes that only the new version declares, and those that only the old one does.
         old_parameters: those of the old constructor, for which an instance may have got another value than the default.
         moves_fields: whether a value that is pickled by position would reach another field.
+        new_task: the name of a task that only the new constructor starts, if any.
     """
 
     added: dict[str, Attribute]
     removed: list[str]
     old_parameters: set[str]
     moves_fields: bool
+    new_task: str
 
 
 class ClassChanges:
@@ -60,8 +63,9 @@ class ClassChanges:
             is_named = all(map(record_reducer, (old, new)))
             may_move = is_named and not (keeps_old_code and issubclass(new, tuple))
             moves_fields = not may_move and (not keeps_positions(old, new) or _moves_struct_fields(old, new))
-            if added or moves_fields:
-                self.by_class[new] = _Change(added, removed, constructor_parameters(old), moves_fields)
+            task = new_task(old, new)
+            if added or moves_fields or task:
+                self.by_class[new] = _Change(added, removed, constructor_parameters(old), moves_fields, task)
 
     def fill(self, parts: Iterable[Any]) -> None:
         """Give the instances among some values the defaults of the new attributes that they lack."""
@@ -124,6 +128,11 @@ def _misfit_of(part: Any, change: _Change) -> str:
     kind = cls.__name__
     if change.moves_fields:
         return f"{kind} is pickled without the names of its fields; keep its fields in their places"
+    if change.new_task:
+        return (
+            f"{kind}.__init__ starts the new task {change.new_task}, but does not run again; first upgrade to a "
+            "version that starts it only in a method, and call that method"
+        )
     missing = _missing(part, change)
     for name in missing:
         attribute = change.added[name]

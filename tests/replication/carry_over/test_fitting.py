@@ -440,3 +440,32 @@ def test_a_slot_can_be_removed_but_not_renamed(deploy, options):
         shop.upgrade(("weight", "grams"))
     shop.upgrade(("    weight: int = 0", ""), (", weight=2", ""))
     assert shop.value.record == type(shop.value)().record
+
+
+SWEEP = "async def sweep(self, n=0): await asyncio.sleep(9) | def spawn(self, work): asyncio.create_task(work)"
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "asyncio.create_task(self.sweep())",
+        "self.task = asyncio.get_running_loop().create_task(self.sweep(size))",
+        "[asyncio.ensure_future(self.sweep(n)) for n in range(2)]",
+        "self.spawn(self.sweep())",
+        "asyncio.create_task(self.order.sweep())",
+        "async def sweep(): pass | asyncio.create_task(sweep())",
+    ],
+)
+def test_a_task_that_only_the_new_constructor_starts_is_refused(shop, statement):
+    shop.upgrade(more("of Shop", f"{SWEEP} | async def once(self): await self.sweep(1) | # more of Shop"))
+    with pytest.raises(rayrdma.UsageError, match=r"^nothing was upgraded, .*starts the new task sweep"):
+        shop.upgrade(more("attributes", statement))
+
+
+def test_a_task_that_a_method_has_started_may_move_to_the_constructor(shop):
+    shop.upgrade(more("of Shop", f"{SWEEP} | def start(self): self.task = asyncio.create_task(self.sweep())"))
+    shop.call("start")
+    shop.upgrade(more("attributes", "self.start()"))
+    shop.upgrade(("self.start()", "self.task = asyncio.create_task(self.sweep(size))"))
+    shop.upgrade(("self.task = asyncio.create_task(self.sweep(size))", "self.spawn(self.sweep())"), ("work", "job"))
