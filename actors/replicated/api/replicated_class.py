@@ -551,7 +551,8 @@ class ReplicatedClass(ClassStandIn[T_co]):
         if info.spec.present.version == version:
             if info.spec.reads != self._reads:
                 info.spec = replace(info.spec, reads=self._reads, returns=returns_of(self._kind))
-        elif info.spec.present.version and self._kind not in _warned_classes:
+        # A primitive's class is rayrdma's own, so the user has nothing to deploy.
+        elif info.spec.present.version and not self.ready_made and self._kind not in _warned_classes:
             _warned_classes.add(self._kind)
             logger.warning(
                 "%r runs a different version of %s, or of its module, than this program. To deploy this version, "
