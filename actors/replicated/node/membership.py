@@ -171,7 +171,9 @@ class Membership:
             return 0
 
     def mutex(self, process: int) -> RobustMutex | None:
-        """Return the mutex that a process holds while it is alive, or None if it never registered on this node."""
+        """Return the mutex that a process holds while it is alive, or None if it is not registered on this node."""
+        if process not in self.ids:  # a replica that had this id before the actor spread has left its file here
+            return None
         try:
             return RobustMutex(self._path / f"{process}.mutex")
         except (FileNotFoundError, UntrustedPath):
