@@ -17,6 +17,8 @@ ALLOWED = [
     *[("actors/replicated/replica/missing_environment.py", "Ray keeps only the text of an error in an import")] * 3,
     ("actors/replicated/replica/message_calls.py", "Ray reports a failed import as a RuntimeError"),
     ("actors/replicated/replica/message_calls.py", "Ray keeps only the text of a task's traceback"),
+    ("actors/replicated/outside/answers.py", "an error is rebuilt only if masking has changed its text"),
+    ("actors/replicated/outside/error_secrets.py", "only its class's name shows that a user's object is a client"),
     ("actors/ray_support/cluster.py", "older versions of Ray have no class for an authentication error"),
     ("actors/ray_support/cluster.py", "Ray reports a node that did not start in time as a plain Exception"),
     ("actors/ray_support/cluster.py", "Ray reports a version mismatch as a plain RuntimeError"),

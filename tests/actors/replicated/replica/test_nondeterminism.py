@@ -493,7 +493,7 @@ def test_if_no_replica_can_reproduce_a_call_then_calls_fail_until_the_state_is_a
 def test_the_clock_does_not_go_back_within_a_batch(cluster, pool):
     notes = create(pool)
     times = ray.get([notes.nap.remote(seconds) for seconds in (0, 0.05, 0.05, 0)])
-    assert times == sorted(set(times))
+    assert times == sorted(times)  # as floats, two readings that are one tick apart can be equal
     assert times[-1] - times[0] >= 0.1
 
 
