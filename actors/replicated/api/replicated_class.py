@@ -89,6 +89,7 @@ from rayrdma.replication.consensus.interface import StateTooLarge
 from rayrdma.replication.coroutines.construction import ConstructionLoop
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, pooled_class_key
 from rayrdma.replication.pools.member_table import MAX_MEMBER_BYTES
+from rayrdma.replication.serde.added_fields import EARLIER_FORMS
 from rayrdma.replication.serde.instance import pack_initial_state
 from rayrdma.replication.serde.state import dump_with_code
 from rayrdma.replication.serde.values import check_copyable, check_globals
@@ -266,9 +267,13 @@ class ReplicatedClass(ClassStandIn[T_co]):
                 "set them in the job's env_vars, or pass them in .options(runtime_env=...)"
             )
         complete = copy.copy(self)
-        complete._hidden_variables = None
+        del complete._hidden_variables
         complete._set_variables(values)
         return complete
+
+    def _as_before_hiding(self) -> ReplicatedClass[T_co]:
+        """Return this class as release 0.5.0 has hashed it, with the values of its ``env_vars`` in its settings."""
+        return self if self._hidden_variables is None else self._with_values(self._hidden_variables)
 
     def _with_defaults(self, options: Mapping[str, Any]) -> ReplicatedClass[T_co]:
         """Return a copy of this class with the options of Ray that were passed to the decorator."""
@@ -560,6 +565,9 @@ class ReplicatedClass(ClassStandIn[T_co]):
                 info.name, self._kind.__name__, self._kind.__name__,
             )  # fmt: skip
         return Handle(info)
+
+
+EARLIER_FORMS[ReplicatedClass] = ReplicatedClass._as_before_hiding
 
 
 def _resolved(argument: Any) -> Any:

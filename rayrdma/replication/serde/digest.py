@@ -29,7 +29,7 @@ from marshal import dumps
 from types import FunctionType, ModuleType
 from typing import Any, TypeAlias
 
-from rayrdma.replication.serde.added_fields import ADDED_FIELDS, without_added_fields
+from rayrdma.replication.serde.added_fields import ADDED_FIELDS, EARLIER_FORMS, form_to_hash, without_added_fields
 from rayrdma.replication.serde.arrow import content_of, is_arrow_array
 from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.serde.decimal_settings import DECIMAL_ATTRIBUTE
@@ -159,6 +159,8 @@ def decompose_part(part: Any, kept_cached: frozenset[str] = frozenset()) -> tupl
         return "kept", kept
     if is_arrow_array(kind) and not imitates_release():
         return "arrow", [content_of(part)]
+    if kind in EARLIER_FORMS:
+        part = form_to_hash(part)
     reduced = dispatch_table[kind](part) if kind in dispatch_table else part.__reduce_ex__(4)
     if isinstance(reduced, str):
         return "name", [reduced]
@@ -200,7 +202,7 @@ def _names_if_defined_plain(kind: type) -> tuple[Any, ...]:
     )
     if not is_plain or cached_property_names(kind) or reducer_for(kind) or is_pandas(kind):
         return ()
-    if differs_between_pythons(kind) or kind in ADDED_FIELDS or kind.__module__ in _KEPT_MODULES:
+    if differs_between_pythons(kind) or kind in ADDED_FIELDS | EARLIER_FORMS or kind.__module__ in _KEPT_MODULES:
         return ()
     return _stable_name(kind), "__newobj__"
 

@@ -19,6 +19,7 @@ from rayrdma.legacy import MOVED_NAMES
 from rayrdma.replication.blobs.bundle import is_bundle, with_old_ids
 from rayrdma.replication.consensus.entries import Finding, Outcome
 from rayrdma.replication.consensus.interface import SETTLE, TICK, TRANSACTION, UPGRADE, CodeUnavailable
+from rayrdma.replication.serde.added_fields import earlier_forms
 from rayrdma.replication.serde.array_digests import old_array_digests
 from rayrdma.replication.serde.calls import error_class_name, error_in
 from rayrdma.replication.serde.collector import without_collections
@@ -137,7 +138,10 @@ def has_digest(state: StateDigester, expected: int) -> bool:
     """Return whether a state has a digest, even one that an earlier release has computed."""
     if state_digest(state) == expected:
         return True
-    with old_array_digests():
+    with earlier_forms():
+        if state_digest(state) == expected:
+            return True
+    with earlier_forms(), old_array_digests():
         if state_digest(state) == expected:
             return True
         with native_digests():

@@ -5,11 +5,14 @@ import pytest
 
 import rayrdma
 from rayrdma.actors.replicated.api import hidden_variables
+from rayrdma.actors.replicated.api.replicated_class import ReplicatedClass
 from rayrdma.actors.replicated.directory.recovery import restore_all
 from rayrdma.actors.replicated.persistence import ownership
 from rayrdma.actors.replicated.persistence.pool_replay import read_stored_state
 from rayrdma.actors.replicated.persistence.records import read_description
 from rayrdma.model.regions import ENCODE
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.replication.state_machine.outcomes import has_digest
 from rayrdma.storage.paths import list_actor_paths
 from tests.simulated import restart_cluster
 
@@ -139,3 +142,15 @@ def test_a_copy_of_a_class_finds_its_values_in_the_cluster_or_its_module_or_is_r
     assert password(pickles[0]) == "top-secret"
     with pytest.raises(rayrdma.EnvironmentProblem, match="copy of Vault lacks the values of its env_vars PASSWORD"):
         password(pickles[1])
+
+
+def test_a_state_with_a_class_has_the_digest_that_release_0_5_0_has_stored(world, monkeypatch):
+    def machine(password):
+        return ActorMachine(Accounts(rayrdma.replicated(runtime_env={"env_vars": {"PASSWORD": password}})(Accounts)))
+
+    with monkeypatch.context() as patch:
+        patch.setattr(ReplicatedClass, "_hide_variables", lambda _: None)
+        stored = machine("top-secret").digest()
+    assert machine("top-secret").digest() != stored
+    assert has_digest(machine("top-secret").digest, stored)
+    assert not has_digest(machine("other").digest, stored)
