@@ -2,7 +2,7 @@
 
 `plain_error` drops the objects of libraries. What remains are texts and the user's own objects, in which a secret is
 recognized by its name: that of an environment variable, an attribute, a dict's key, or a parameter of a URL. It is
-then masked wherever it appears.
+then masked wherever it appears. The method's ``except`` block gets the masked copy, so ordinary data must survive.
 """
 
 from __future__ import annotations
@@ -31,8 +31,20 @@ _SECRET_NAME = re.compile(rf"(?i)({_NAMES})$")
 _SECRET_VARIABLE = re.compile(rf"(?i)({_NAMES}|key)$")
 _CLIENT_CLASS = re.compile(r"(?i)(client|api|session|connection|gateway)$")
 _IN_URL = re.compile(
-    rf"(?i)(?P<label>[?&]([\w.-]{{0,40}}({_NAMES}|key|signature)|sig|auth|appid)=|://[^\s/:@]{{0,200}}:(?=[^\s/@]+@))"
+    rf"(?i)(?P<label>[?&](?P<name>[\w.-]{{0,40}}({_NAMES}|key|signature)|sig|auth|appid)="
+    r"|://[^\s/:@]{0,200}:(?=[^\s/@]+@))"
     r"(?P<secret>[^\s&#@'\"<>]+)"
+)
+_PAGE_TOKEN = re.compile(r"(?i)(page|pagination|next|continuation)[-_]?token$")
+_RECORD_KEY = re.compile(r"(?i)(sort|partition)[-_]?key$")
+# These may also be credentials, as Azure's "primary key" is, so the value decides.
+_AMBIGUOUS_KEY = re.compile(r"(?i)(^|primary[-_]?)key$")
+_WORD = r"([A-Za-z][a-z]{0,11}|\d{1,8})"
+_SHORT_IDENTIFIER = re.compile(rf"(?=.{{1,20}}$){_WORD}([-_.:]{_WORD})*[.,:;)]*")
+_SENTENCE = re.compile(r"[A-Za-z][a-z']*([,.:]? ([A-Za-z][a-z']*|\d{1,4}))+[.!]?")
+# A passphrase is also a series of words, but it rarely has one of these.
+_MESSAGE_WORD = re.compile(
+    r"(?i)\b(must|should|is|was|has|not|cannot|can't|too|least|required|missing|invalid|incorrect|wrong|expired)\b"
 )
 
 
@@ -40,7 +52,17 @@ def mask_text(text: str, secrets: list[str] | None = None) -> str:
     """Return a text without the credentials in its URLs, and without the secrets, by default this process's."""
     for secret in _with_variables(()) if secrets is None else secrets:
         text = text.replace(secret, MASK)
-    return _IN_URL.sub(rf"\g<label>{MASK}", text)
+    return _IN_URL.sub(_mask_url_part, text)
+
+
+def _mask_url_part(match: re.Match[str]) -> str:
+    name = match["name"] or ""
+    is_data = _PAGE_TOKEN.search(name) or _is_record_key(name, match["secret"])
+    return match[0] if is_data else match["label"] + MASK
+
+
+def _is_record_key(name: str, value: str) -> bool:
+    return bool(_RECORD_KEY.search(name) or (_AMBIGUOUS_KEY.search(name) and _SHORT_IDENTIFIER.fullmatch(value)))
 
 
 class MaskedError:
@@ -124,16 +146,28 @@ def _mutable_parts(value: Any, seen: set[int]) -> Iterator[Any]:
 
 def _named_secrets(parts: list[Any]) -> Iterator[str]:
     for part in parts:
-        pattern = _SECRET_VARIABLE if _CLIENT_CLASS.search(type(part).__name__) else _SECRET_NAME
-        yield from (
-            value
-            for name, value in _entries(part)
-            if isinstance(name, str) and isinstance(value, str) and pattern.search(name)
-        )
+        is_client = bool(_CLIENT_CLASS.search(type(part).__name__))
+        for name, value in _entries(part):
+            if isinstance(name, str) and isinstance(value, str) and _is_secret_entry(name, value, is_client):
+                yield value
+
+
+def _is_secret_entry(name: str, value: str, is_client: bool) -> bool:
+    """Return whether an attribute or a dict's item holds a credential."""
+    if _PAGE_TOKEN.search(name):
+        return False
+    if is_client:
+        return name.lower() == "key" or _is_secret_variable(name, value)
+    # A validation error has a message under the name of each field, also under "password".
+    return bool(_SECRET_NAME.search(name)) and not (_SENTENCE.fullmatch(value) and _MESSAGE_WORD.search(value))
+
+
+def _is_secret_variable(name: str, value: str) -> bool:
+    return bool(_SECRET_VARIABLE.search(name)) and not _is_record_key(name, value)
 
 
 def _with_variables(secrets: Iterable[str]) -> list[str]:
     """Return these secrets and those in the environment, also as a URL spells them. The longest comes first."""
-    variables = (value for name, value in environ.items() if _SECRET_VARIABLE.search(name))
+    variables = (value for name, value in environ.items() if _is_secret_variable(name, value))
     known = {each for each in (*secrets, *variables) if len(each) >= MIN_SECRET_CHARS}
     return sorted(known | {quote(each, safe="", errors="replace") for each in known}, key=len, reverse=True)

@@ -154,3 +154,26 @@ def test_masking_changes_neither_the_live_client_nor_other_values():
     stored = caught(lambda: unpack(pack_error("charge", error)))
     assert (error.client.api_key, vars(stored.client)) == ("top-secret", {"api_key": "***", "retries": 3})
     assert (stored.key, stored.url) == (error.key, error.url)
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        {"next_page_token": "page-000017", "NextToken": "AAEx93kQ7bZ1"},
+        f"{ADDRESS}?key=order-1&sort_key=name&page_token=p2&primary_key=17",
+        {"password": "must have 8 characters", "token": "This field is required."},
+        "customer_id",
+    ],
+)
+def test_data_with_a_name_like_a_credentials_is_not_masked(data, monkeypatch):
+    monkeypatch.setenv("PARTITION_KEY", "customer_id")
+    monkeypatch.setenv("PRIMARY_KEY", "customer_id")
+    assert caught(lambda: unpack(pack_error("charge", Declined(data)))).args == (data,)
+
+
+@pytest.mark.parametrize("name", ["COSMOS_PRIMARY_KEY", "FACEBOOK_PAGE_TOKEN"])
+def test_a_credential_that_resembles_data_is_masked(name, monkeypatch):
+    monkeypatch.setenv(name, "C2y6yDjf5R0b")
+    error = Declined("C2y6yDjf5R0b", f"{ADDRESS}?page_token=p2&key=AIzaSy93kQ7", {"password": "correct horse battery"})
+    stored = caught(lambda: unpack(pack_error("charge", error)))
+    assert stored.args == ("***", f"{ADDRESS}?page_token=p2&key=***", {"password": "***"})
