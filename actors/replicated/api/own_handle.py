@@ -36,6 +36,12 @@ def stored_parent() -> NewActor | None:
     return parent if parent is not None and parent.storage_path else None
 
 
+def record_unstored_children(children: list[Handle]) -> None:
+    """Record unnamed actors without storage as children of the actor whose constructor is running, if there is one."""
+    if (parent := _PARENT.get()) is not None:
+        parent.unstored_children += children
+
+
 class OwnHandle(Handle):
     """A handle that knows only its actor's name and id, and finds the actor on first use. Stored pickles name it."""
 
@@ -85,11 +91,13 @@ class NewActor:
 
     Attributes:
         children: the stored actors that its constructor has created without a name.
+        unstored_children: the other actors that its constructor has created without a name, and their own.
     """
 
     def __init__(self, name: str, actor_id: str, storage_path: str) -> None:
         self.storage_path = storage_path
         self.children: list[Handle] = []
+        self.unstored_children: list[Handle] = []
         self._address = name, actor_id, storage_path
         self._handle: OwnHandle | None = None
 
@@ -116,6 +124,12 @@ class NewActor:
             NEW_IDENTITY.reset(identity_token)
             NEW_ACTOR.reset(token)
             _PARENT.reset(parent_token)
+
+    def stop_unstored_children(self) -> None:
+        """Stop the children without storage of an actor whose creation was refused."""
+        for child in self.unstored_children:
+            with suppress(EnvironmentProblem):  # the refusal is the error to raise
+                Handle.stop(child)
 
     def delete_children(self) -> None:
         """Delete the children of an actor that will never exist."""

@@ -33,7 +33,7 @@ from rayrdma.actors.replicated.api.options import (
     validated_ttl,
     validated_verify,
 )
-from rayrdma.actors.replicated.api.own_handle import NewActor, stored_parent
+from rayrdma.actors.replicated.api.own_handle import NewActor, record_unstored_children, stored_parent
 from rayrdma.actors.replicated.api.stand_in import ClassStandIn, ray_remote_error
 from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef, find_running_actor
 from rayrdma.actors.replicated.caller.refs.left_running import warn_at_exit
@@ -59,6 +59,7 @@ from rayrdma.actors.replicated.directory.create import (
     create_stand_alone,
     find_in_known_pool,
 )
+from rayrdma.actors.replicated.directory.durability import DurabilityMismatch
 from rayrdma.actors.replicated.directory.existing import check_not_constructing, construction_lock, find_existing
 from rayrdma.actors.replicated.directory.lookup import build_actor_spec
 from rayrdma.actors.replicated.directory.name_lock import ConstructionLock
@@ -416,11 +417,15 @@ class ReplicatedClass(ClassStandIn[T_co]):
         try:
             handle = self._construct_and_create(new, run, name, space, actor_id, storage, lock)
         # These errors are refusals. After any other, the actor may be stored already, and so needs its children.
-        except ValueError:
+        except ValueError as refusal:
             new.delete_children()
+            if isinstance(refusal, DurabilityMismatch):
+                new.stop_unstored_children()
             raise
         if handle._origin != actor_id:  # another creator has won
             new.delete_children()
+        elif space is None:  # a named actor can still be found, so it keeps running and needs its children
+            record_unstored_children([handle, *new.unstored_children])
         return handle
 
     def _construct_and_create(

@@ -6,6 +6,7 @@ import pytest
 
 import rayrdma
 from rayrdma import UsageError
+from rayrdma.actors.ray_support.nodes import actor_names
 from rayrdma.actors.replicated.directory.recovery import restore_all
 from tests.simulated import in_client, restart_cluster
 from tests.tally import Tally
@@ -170,3 +171,19 @@ def test_a_job_without_the_path_cannot_take_a_name_that_this_cluster_has_stored(
     assert tally(pool, storage_path=world.disk.path).add() == 2
     stored.stop(delete=True)
     assert tally(pool).get() == 0
+
+
+@rayrdma.replicated
+class Parent:
+    def __init__(self):
+        self.child = Tally.remote()
+
+
+@POOLS
+def test_a_creation_that_is_refused_for_lack_of_the_path_leaves_no_child(world, pool):
+    stored = Parent.options(name="parent", pool=pool, storage_path=world.disk.path).remote()
+    rayrdma.stop_actor(stored.status().pool or "parent")
+    before = actor_names()
+    with pytest.raises(UsageError, match="this job has no storage path"):
+        Parent.options(name="parent", pool=pool).remote()
+    assert actor_names() <= before
