@@ -26,7 +26,9 @@ class Counts(Growing):
     def migrate(cls, old: dict[str, Any]) -> Counts:
         counts = cls()
         counts.counts = {name: sum(pair) for name, pair in old["pairs"]}
-        counts.parts, counts.upgrades = old["parts"], old["upgrades"] + 1
+        counts.parts = old["parts"]
+        if "pairs" in old:  # the previous migration has converted this value too
+            counts.upgrades = old["upgrades"] + 1
         return counts
 
     def add(self, name: str) -> int:
@@ -52,8 +54,9 @@ class Pairs(Growing):
     def migrate(cls, old: dict[str, Any]) -> Pairs:
         pairs = cls()
         pairs.pairs = [(name, (count // 2, count - count // 2)) for name, count in old["counts"].items()]
-        # An upgrade refuses a computation that the previous migration also has, so this one is spelled differently.
-        pairs.parts, pairs.upgrades = old["parts"], 1 + old["upgrades"]
+        pairs.parts = old["parts"]
+        if "counts" in old:  # the previous migration has converted this value too
+            pairs.upgrades = old["upgrades"] + 1
         return pairs
 
     def add(self, name: str) -> int:

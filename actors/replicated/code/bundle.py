@@ -30,8 +30,9 @@ import msgspec
 
 from rayrdma.actors.replicated.code.captured_values import captured_digest, dumps_current, with_content_class_id
 from rayrdma.actors.replicated.code.class_inspection import Returns, async_methods_of, returns_of
+from rayrdma.actors.replicated.code.converted_names import conversions_in
 from rayrdma.actors.replicated.code.data_files import DataFile, are_replaced, find_data_files, with_history
-from rayrdma.actors.replicated.code.migrations import Migration, conversions_in, is_due, migrate_of, migrations_of
+from rayrdma.actors.replicated.code.migrations import Migration, is_due, migrate_of, migrations_of
 from rayrdma.actors.replicated.code.packages import bundled_package, find_spec, is_user_module, package_of
 from rayrdma.actors.replicated.code.shipped_modules import Outdated, Source, absent_actors, is_being_imported
 from rayrdma.legacy import accepts_old_names
@@ -95,7 +96,7 @@ class ClassCode(Record, frozen=True):
         replaces: the ``version`` for which the upgrade to this one was prepared; empty for a new actor.
         migrated_from: the versions whose form of the state the latest migration has converted.
         peers: the earlier versions that have run since the latest migration, or since the creation.
-        conversions: a digest of each part that `conversions_in` finds in this version's ``migrate``.
+        conversions: what `conversions_in` finds in this version's ``migrate``, encoded.
     """
 
     version: str
@@ -127,7 +128,7 @@ class ClassCode(Record, frozen=True):
     def past_conversions(self) -> set[bytes]:
         """The ``conversions``, which releases up to 0.5.0 only show in their modules."""
         trees = (each for each in self._migrate_trees() if self.migration in (None, _ast_digest(each)))
-        return {*self.conversions} or {_ast_digest(each) for tree in trees for each in conversions_in(tree)}
+        return {*self.conversions} or {each for tree in trees for each in _all_conversions(tree)}
 
     def _migrate_trees(self) -> Iterator[ast.FunctionDef]:
         parts = (part for each in self.modules.values() for part in ast.walk(_parse_without_docstrings(each.text)))
@@ -197,7 +198,7 @@ def bundle_class(
     tree, returns, waits = _migrate_tree(cls), returns_of(cls), async_methods_of(cls)
     migration = b"" if tree is None else _ast_digest(tree)
     code = ClassCode(version, packed, dict(methods), sources, captured, migration, True, returns, waits)
-    code = msgspec.structs.replace(code, migrations=migrations_of(cls, migration), conversions=(*_conversions(cls),))
+    code = msgspec.structs.replace(code, migrations=migrations_of(cls, migration), conversions=_all_conversions(tree))
     # A stored actor's step or task may create another actor from the stored modules.
     return msgspec.structs.replace(code, data_files=find_data_files(code.sources), has_old_names=accepts_old_names())
 
@@ -249,19 +250,19 @@ def bundle_upgrade(cls: type, methods: Mapping[str, bool], before: ClassCode) ->
 
 
 def _check_no_conversion_repeats(cls: type, before: ClassCode) -> None:
-    """Raise UsageError if an edited ``migrate`` still has a statement that has converted the state."""
-    past = before.past_conversions
-    for statement in (each for key, each in _conversions(cls).items() if key in past):
-        raise UsageError(
-            f"nothing was upgraded, because {cls.__name__}.migrate was edited, but line {statement.lineno} is part of "
-            "the previous migration, and would change the state again; copy that value from the old state instead, "
-            "or put the line under an if that tests whether the state needs it"
-        )
+    """Raise UsageError if an edited ``migrate`` always changes a value that the previous migration has changed."""
+    tree, past = _migrate_tree(cls), before.past_conversions
+    for change, line in conversions_in(tree).items() if tree else ():
+        if change.encode() in past:
+            raise UsageError(
+                f"nothing was upgraded, because {cls.__name__}.migrate was edited, and line {line} {change}, as the "
+                "previous migration did; put the line under an if that tests whether the state needs it, or first "
+                "upgrade to a version without migrate"
+            )
 
 
-def _conversions(cls: type) -> dict[bytes, ast.stmt | ast.expr]:
-    tree = _migrate_tree(cls)
-    return {} if tree is None else {_ast_digest(each): each for each in conversions_in(tree)}
+def _all_conversions(migrate: ast.FunctionDef | None) -> tuple[bytes, ...]:
+    return tuple(each.encode() for each in conversions_in(migrate, with_guarded=True)) if migrate else ()
 
 
 def _migrate_tree(cls: type) -> ast.FunctionDef | None:

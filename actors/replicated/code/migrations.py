@@ -6,7 +6,6 @@ created is in the form that its class's ``migrate`` would produce, so that one c
 
 from __future__ import annotations
 
-import ast
 import dis
 from collections.abc import Iterator, Sequence
 from inspect import getattr_static, getclosurevars, unwrap
@@ -22,9 +21,6 @@ from rayrdma.replication.serde.digest import MARSHAL_TYPES, digest
 
 Migration: TypeAlias = tuple[bytes, bytes]
 """A digest of a ``migrate`` method, and one of the functions and constants that it uses, or empty bytes for none."""
-_COPYING_CALLS = {"__new__", "cls", "copy", "deepcopy", "dict", "get", "items", "list", "pop", "set", "setattr"}
-_COPYING_CALLS |= {"getattr", "keys", "print", "setdefault", "update", "values", "vars"}
-_COMPUTATIONS = ast.AugAssign, ast.BinOp, ast.UnaryOp, ast.JoinedStr, ast.comprehension
 
 
 class Superseded(UsageError):
@@ -70,37 +66,6 @@ def is_due(cls: type, migration: Migration, past: Sequence[Migration], has_new_s
         f"nothing was upgraded, because the state has already had {cls.__name__}.migrate, but {reason}; remove "
         "migrate if it has done its work, or edit its own code to run it again"
     )
-
-
-def conversions_in(migrate: ast.FunctionDef) -> list[ast.stmt | ast.expr]:
-    """Return the parts of a migration that would change a state again, because they compute or reset a value."""
-    statements = [each for each in _unconditional(migrate.body) if any(map(_converts, ast.walk(each)))]
-    # One statement may convert many attributes, as in cls(old["euros"] * 100, ...), and an edit may add another.
-    old = {each.arg for each in migrate.args.args[1:]}
-    values = (part for each in statements for part in ast.walk(each) if isinstance(part, ast.expr) and _converts(part))
-    return [*statements, *(each for each in values if old & _variables_in(each))]
-
-
-def _unconditional(body: list[ast.stmt]) -> Iterator[ast.stmt]:
-    """Yield the simple statements in a block, except under an ``if``, which may test whether the state needs them."""
-    for statement in body:
-        if isinstance(statement, ast.For | ast.While | ast.With | ast.Try):
-            yield from _unconditional(statement.body)
-        elif not isinstance(statement, ast.If | ast.Assert | ast.FunctionDef):
-            yield statement
-
-
-def _variables_in(part: ast.AST) -> set[str]:
-    return {each.id for each in ast.walk(part) if isinstance(each, ast.Name)}
-
-
-def _converts(part: ast.AST) -> bool:
-    if isinstance(part, ast.Call):
-        return ast.unparse(part.func).rpartition(".")[2] not in _COPYING_CALLS
-    if isinstance(part, ast.Assign | ast.AnnAssign) and part.value is not None:
-        # A constant or an empty container would replace what the actor has put there.
-        return _variables_in(part.value) <= {"dict", "list", "set"}
-    return isinstance(part, _COMPUTATIONS)
 
 
 def _digest_of(parts: list[Any]) -> bytes:

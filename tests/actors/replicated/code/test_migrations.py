@@ -7,7 +7,8 @@ import pytest
 
 import rayrdma
 from rayrdma.actors.replicated.code.bundle import bundle_class, bundle_upgrade
-from rayrdma.actors.replicated.code.migrations import conversions_in, migrations_of
+from rayrdma.actors.replicated.code.converted_names import conversions_in
+from rayrdma.actors.replicated.code.migrations import migrations_of
 from tests.actors.tally_versions import Counts, Pairs
 from tests.simulated import restart_cluster
 
@@ -51,7 +52,9 @@ class WithBonus(Euros):
     @classmethod
     def migrate(cls, old):
         new = cls.__new__(cls)
-        new.amount = old["amount"] + 1
+        new.amount = old["amount"]
+        if "has_bonus" not in old:
+            new.amount, new.has_bonus = old["amount"] + 1, True
         return new
 
 
@@ -123,6 +126,7 @@ def test_a_migration_that_stays_in_later_releases_runs_once_even_across_a_restar
         ((Euros, Cents, Tidied, Later, WithBonus), [True, False, False, True]),
         ((Euros, Noted, KeepsCopies), [True, True]),
         ((Euros, KeepsConversion), [True]),
+        ((Cents, Tidied, KeepsConversion), [False, True]),
         ((Counts, Pairs, Counts, Pairs), [True, True, True]),  # each undoes the other
     ],
 )
@@ -141,7 +145,7 @@ def test_a_migration_that_may_or_may_not_be_due_is_refused(releases, reason):
 
 @pytest.mark.parametrize(("first", "edited"), [(Cents, KeepsConversion), (Noted, KeepsReset)])
 def test_an_edited_migration_that_keeps_an_old_conversion_is_refused(first, edited):
-    with pytest.raises(rayrdma.UsageError, match=r"migrate was edited, but line \d+ is part of the previous migration"):
+    with pytest.raises(rayrdma.UsageError, match=r"migrate was edited, and line \d+ \w+ \w+, as the previous"):
         runs(first, edited)
 
 
@@ -225,6 +229,25 @@ def test_the_methods_that_a_migration_calls_are_its_helpers(result, edit, is_hel
     ],
 )
 def test_a_conversion_is_found_inside_a_loop_or_a_call(first, edited, repeats):
-    trees = (ast.parse(f"def migrate(cls, old):\n {body}").body[0] for body in (first, edited))
-    before, after = ({*map(ast.dump, conversions_in(tree))} for tree in trees)
-    assert bool(before & after) == repeats
+    assert repeats_conversion(first, edited) == repeats
+
+
+@pytest.mark.parametrize(
+    ("edited", "repeats"),
+    [
+        ("new.price = 100 * old['price']", True),
+        ("new.price = old.get('price') * CENTS", True),
+        ("new.price = to_cents(old['price'])", True),
+        ("euros = old['price']; new.price = euros * 100", True),
+        ("new.price *= 100", True),
+        ("if 'unit' not in old: new.price *= 100", False),
+        ("new.price, new.stock = old['price'], old['stock'] * 100", False),
+    ],
+)
+def test_a_conversion_is_found_after_a_refactoring(edited, repeats):
+    assert repeats_conversion("new.price = old['price'] * 100", edited) == repeats
+
+
+def repeats_conversion(*bodies):
+    first, edited = (ast.parse(f"def migrate(cls, old):\n new = cls()\n {body}").body[0] for body in bodies)
+    return bool(conversions_in(first, with_guarded=True).keys() & conversions_in(edited))
