@@ -169,6 +169,46 @@ def construction_code(cls: type) -> list[FunctionType]:
     return found
 
 
+def may_stay_unset(cls: type, name: str) -> bool:
+    """Return whether a dataclass has a handwritten ``__init__`` that can return without setting a field."""
+    if not is_dataclass(cls) or hasattr(cls, "__pydantic_fields__"):
+        return False
+    functions = construction_code(cls)
+    written = [each for each in functions if each.__name__ == "__init__"]
+    if not written:
+        return False
+    inherited = (unwrap(vars(base)["__init__"]) for base in cls.__mro__ if "__init__" in vars(base))
+    following = next((each for each in inherited if each not in written), None)
+    # It may call a generated constructor, which sets each field.
+    if "__init__" in written[-1].__code__.co_names and type(following) is FunctionType and _is_generated(following):
+        return False
+    setters: set[str] = set()
+    for function in (*reversed(functions), *functions):  # twice, because a helper may be listed on either side
+        if not _can_return_without(function.__code__, name, setters):
+            setters.add(function.__name__)
+    return "__init__" not in setters
+
+
+def _can_return_without(code: CodeType, name: str, setters: set[str]) -> bool:
+    """Return whether a path through a function neither sets an attribute nor calls one of the methods that do."""
+    instructions = [*dis.get_instructions(code)]
+    positions = {each.offset: position for position, each in enumerate(instructions)}
+    starts = [0, *(each.target for each in dis.Bytecode(code).exception_entries)]  # type: ignore[attr-defined]
+    for start in starts:  # the loop appends to the list
+        for each in instructions[positions[start] :]:
+            # The constant is an argument of ``object.__setattr__``.
+            is_store = each.opname in ("STORE_ATTR", "LOAD_CONST") and each.argval == name
+            if is_store or (each.opname.endswith(("_ATTR", "_METHOD")) and each.argval in setters):
+                break
+            if each.opname.startswith("RETURN"):
+                return True
+            if each.opcode in dis.hasjrel and each.argval not in starts:
+                starts.append(each.argval)
+            if each.opname.startswith(("JUMP_FORWARD", "JUMP_BACKWARD", "RAISE", "RERAISE")):
+                break
+    return False
+
+
 def _is_generated(function: FunctionType) -> bool:
     code = function.__code__
     return code.co_qualname.startswith("__create_fn__") or code.co_filename.startswith("<attrs generated")

@@ -30,6 +30,7 @@ from rayrdma.replication.serde.declared import (
     fields_of,
     has_class_default,
     is_constant,
+    may_stay_unset,
     values_of,
 )
 from rayrdma.replication.serde.digest import HEAP_TYPE_FLAG, PICKLE_HOOKS, cached_property_names, digest
@@ -221,6 +222,7 @@ def _expected_fields(cls: type) -> dict[str, Attribute]:
         name: declared[name]
         for name, default in fields_of(cls)
         if default is not None and not (has_class_default(cls, name) and (name in optional or _is_managed(cls, name)))
+        if not may_stay_unset(cls, name)
     }
 
 
