@@ -138,9 +138,14 @@ def set_fields(part: Any, state: tuple[Any, ...]) -> None:
     named = _by_current_names(cls, names, values)
     for name, value in named.items():
         object.__setattr__(part, name, value)
-    # With an empty slot, it could not be hashed or pickled again.
+    _fill_slots(part, named)
+
+
+def _fill_slots(part: Any, present: Collection[str]) -> None:
+    """Fill in defaults at once, because a record with an empty slot could not be hashed or pickled again."""
+    cls: type = type(part)
     for name, attribute in _expected_fields(cls).items():
-        if name not in named and attribute.default is not None and attribute.is_certain:
+        if name not in present and attribute.default is not None and attribute.is_certain:
             assign(part, name, attribute.default())
 
 
@@ -148,6 +153,7 @@ def set_attrs_state(part: Any, state: dict[str, Any]) -> None:
     """Set the state of an attrs class with slots. Stored pickles refer to this function."""
     _check_not_renamed(type(part), state)
     set_state(part, state)
+    _fill_slots(part, values_of(part))
 
 
 def _check_not_renamed(cls: type, names: Collection[str]) -> None:
