@@ -85,6 +85,11 @@ class Count:
         # By idempotency key: the total that its first `add` returned; None if an earlier release stored only the key.
         self.counted: dict[Any, int | None] = {}
 
+    @staticmethod
+    def _rayrdma_keys_in(method: str, args: tuple[Any, ...]) -> tuple[Any, ...]:
+        """Return the keys among a call's arguments, for `check_key`."""
+        return (*args[1:],)
+
     def add(self, amount: int, once: Any) -> int:
         """Add ``amount`` and return the new total. If the key ``once`` is known, only return its first call's total."""
         once = stored_key(self, once, self.counted, adds=True)
@@ -155,6 +160,13 @@ class Entries:
 
     def __init__(self) -> None:
         self.entries: dict[Any, Any] = {}
+
+    @staticmethod
+    def _rayrdma_keys_in(method: str, args: tuple[Any, ...]) -> tuple[Any, ...]:
+        """Return the keys among a call's arguments, for `check_key`."""
+        if method == "update":
+            return (*args[0],)
+        return (args[0],) if method in ("get", "setdefault", "pop", "delete") else ()
 
     @read
     def get(self, key: Any) -> Any:

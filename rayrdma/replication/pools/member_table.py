@@ -283,7 +283,7 @@ class MemberTable(MemberGroup):
         # When verifying deferred commands, start from the record's outbox, so that a failed replay changes nothing.
         outbox = None if record.outcomes else self.outboxes.get(actor_id)
         member = Member(self, record, pooled, outbox or Outbox(record.mail))
-        if any(member.try_arguments(method, arguments) for method, arguments, _ in record.deferred):
+        if any(member.try_arguments(method, arguments, is_new=False) for method, arguments, _ in record.deferred):
             raise CodeUnavailable(f"the pool cannot load the arguments of earlier calls to {record.name!r}")
         transaction, self.transaction, deferred = self.transaction, {}, len(record.deferred)
         try:

@@ -18,6 +18,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from enum import Enum
 from functools import lru_cache, partial
 from inspect import getattr_static
+from types import FunctionType
 from typing import Any, TypeAlias, get_args
 
 from msgspec import Struct
@@ -35,7 +36,7 @@ from rayrdma.replication.serde.declared import (
 )
 from rayrdma.replication.serde.digest import HEAP_TYPE_FLAG, PICKLE_HOOKS, cached_property_names, digest
 from rayrdma.replication.serde.enum_members import replays_a_release
-from rayrdma.replication.serde.references import RECEIVER
+from rayrdma.replication.serde.references import IS_NEW_CALL, RECEIVER
 from rayrdma.replication.serde.registered import has_serializer
 from rayrdma.replication.serde.script_classes import UPDATE_RECEIVER, Misfit, positional_fields
 
@@ -151,7 +152,12 @@ def _fill_slots(part: Any, present: Collection[str]) -> None:
 
 def set_attrs_state(part: Any, state: dict[str, Any]) -> None:
     """Set the state of an attrs class with slots. Stored pickles refer to this function."""
-    _check_not_renamed(type(part), state)
+    cls: type = type(part)
+    _check_not_renamed(cls, state)
+    # attrs ignores an unknown name. A caller may do that, but an actor would lose the value.
+    if IS_NEW_CALL.get() and not _pickles_itself(cls):
+        for name in (name for name in state if not hasattr(cls, name) and name not in dict(fields_of(cls))):
+            raise _has_no_field(cls, name)
     set_state(part, state)
     _fill_slots(part, values_of(part))
 
@@ -201,9 +207,42 @@ def _by_current_names(cls: type, names: Names, values: Sequence[Any]) -> dict[st
     named = dict(zip(names, values, strict=True))
     for name in [name for name in names if name not in current]:
         if RECEIVER.get(...) is not None:  # a caller may ignore a field, but an actor would lose its value
-            raise Misfit(f"the receiver's {cls.__name__} has no field {name}; keep that field, or {UPDATE_RECEIVER}")
+            raise _has_no_field(cls, name)
         del named[name]
     return named
+
+
+def _has_no_field(cls: type, name: str) -> Misfit:
+    return Misfit(f"the receiver's {cls.__name__} has no field {name}; keep that field, or {UPDATE_RECEIVER}")
+
+
+def check_key(key: Any) -> None:
+    """Raise Misfit if a record in a key has a field that its class lacks, and so would equal a different key."""
+    parts, seen = [key], set()
+    for part in parts:  # the loop appends to the list
+        if id(part) in seen:
+            continue
+        seen.add(id(part))
+        cls: type = type(part)
+        if isinstance(part, tuple | frozenset):
+            parts += part
+        elif (known := _known_names(cls)) is not None:
+            # A private attribute is usually a cache.
+            values = {name: value for name, value in values_of(part).items() if not name.startswith("_")}
+            for name in (name for name in values if name not in known):
+                raise _has_no_field(cls, name)
+            parts += values.values()
+
+
+@lru_cache(maxsize=1024)
+def _known_names(cls: type) -> set[Any] | None:
+    """Return the attributes that a record declares, or that its methods may set. Return None for any other class."""
+    if str(cls.__module__).startswith("rayrdma.") or not is_record(cls):
+        return None
+    members = (getattr(each, "fget", each) for base in cls.__mro__ for each in vars(base).values())
+    functions = (getattr(each, "__func__", each) for each in members)
+    codes = [each.__code__ for each in functions if isinstance(each, FunctionType)]
+    return {*dir(cls), *declared_attributes(cls), *(name for each in codes for name in each.co_names + each.co_consts)}
 
 
 def keeps_order(old_fields: Names, new_fields: Names) -> bool:

@@ -15,6 +15,7 @@ UNMADE_CALL = "unmade"
 RAY_REDUCERS: dict[type, Callable[[Any], Any]] = {}
 """The reducers of references and handles, by base class. The first argument in a result is all that digests cover."""
 RECEIVER: ContextVar[type | None] = ContextVar("the class of the actor that receives a value, or None for a caller")
+IS_NEW_CALL: ContextVar[bool] = ContextVar("whether a call that is not yet logged is loaded", default=False)
 INPUTS: ContextVar[Mapping[str, Any]] = ContextVar("the answers for the pending references that are loaded")
 PENDING: ContextVar[dict[str, Any]] = ContextVar("the pending references that have been pickled, by name")
 SET_ASIDE: ContextVar[Callable[[bytes], Any]] = ContextVar("returns what to pickle in place of a reference's answer")

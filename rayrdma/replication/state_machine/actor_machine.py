@@ -53,7 +53,8 @@ from rayrdma.replication.serde.digest import WorkMeter, cached_property_names, d
 from rayrdma.replication.serde.finalizers import disarm
 from rayrdma.replication.serde.inputs import FailedInput, dump_result
 from rayrdma.replication.serde.payloads import MIN_PAYLOAD_BYTES, mentions
-from rayrdma.replication.serde.references import Reference
+from rayrdma.replication.serde.records import check_key
+from rayrdma.replication.serde.references import IS_NEW_CALL, Reference
 from rayrdma.replication.serde.script_classes import CLASS_BY_VALUE, Misfit
 from rayrdma.replication.serde.values import (
     MSGPACK_TYPES,
@@ -362,7 +363,10 @@ class ActorMachine:
 
     def execute(self, method: str, arguments: bytes) -> bytes:
         """Call a method of the instance and return its packed result. Unlike `call`, let exceptions propagate."""
-        args, kwargs = self._load_arguments(arguments, self.arguments_checked and self.moment is not READ_MOMENT)
+        if self.moment is READ_MOMENT and may_import(arguments):
+            args, kwargs = self._load_new_arguments(method, arguments, load_received)
+        else:
+            args, kwargs = self._load_arguments(arguments, self.arguments_checked and self.moment is not READ_MOMENT)
         if self.version and self.moment is READ_MOMENT:
             check_read_only(self.value, method)
         # An upgrade replaces both during the call.
@@ -425,26 +429,47 @@ class ActorMachine:
                 "classes in the module that defines the actor's class, and upgrade the actor"
             ) from None
 
-    def try_arguments(self, method: str, arguments: bytes) -> bytes:
-        """Return a refusal if this process lacks a module or class that a call's arguments need, else empty bytes."""
-        packed = [arguments]
+    def try_arguments(self, method: str, arguments: bytes, is_new: bool = True) -> bytes:
+        """Return a refusal if this process lacks a module or class that a call's arguments need, else empty bytes.
+
+        Args:
+            is_new: whether the call is not yet logged. Only then is a field that its class lacks refused too, because
+                a replay must have the same result under the next release.
+        """
+        packed = [(method, arguments)]
         if method.startswith(OUTBOX_PREFIX) and isinstance(command := read_command(load(arguments)[0][0]), Receive):
-            packed = [data for message in command.messages for data in (message.arguments, message.answer)]
-        for data in filter(may_import, packed):
+            packed = [(each.method, data) for each in command.messages for data in (each.arguments, each.answer)]
+        for name, data in (each for each in packed if may_import(each[1])):
             try:
                 with self.method_context(READ_MOMENT):
                     is_kept = len(data) >= MIN_PAYLOAD_BYTES and not mentions(data, CLASS_BY_VALUE)
-                    self._load_arguments(data, False, self._load_and_keep if is_kept else load_received)
+                    loader = self._load_and_keep if is_kept else load_received
+                    if is_new:
+                        self._load_new_arguments(name, data, loader)
+                    else:
+                        self._load_arguments(data, False, loader)
             except MISSING_CODE_ERRORS as error:
                 return pack_refusal(error)
             except (Exception, SystemExit):
                 pass  # any other error occurs on every replica, and becomes the call's result
         return b""
 
-    def _load_and_keep(self, arguments: bytes, _: type) -> None:
+    def _load_new_arguments(self, method: str, arguments: bytes, load: Callable[[bytes, type], Any]) -> Any:
+        """Load the arguments of a call that is not logged. Refuse a field that would be dropped or ignored."""
+        token = IS_NEW_CALL.set(True)
+        try:
+            loaded = self._load_arguments(arguments, False, load)
+        finally:
+            IS_NEW_CALL.reset(token)
+        if keys_in := getattr(type(self.value), "_rayrdma_keys_in", None):  # a primitive has this method
+            check_key(keys_in(method, loaded[0]))
+        return loaded
+
+    def _load_and_keep(self, arguments: bytes, _: type) -> Any:
         """Load large arguments, and keep them for the call unless their loading may depend on the call's moment."""
         value = (unpickler := DataUnpickler(arguments)).load()
         self._tried = (arguments, value) if unpickler.is_plain_data else None
+        return value
 
     def _bind_method(self, method: str) -> Callable[..., Any]:
         if method in (UPGRADE, REFUSE, CLASS_VERSION):

@@ -1,5 +1,6 @@
 """A record arrives as it was sent, and one of another release is completed or refused."""
 
+import contextvars
 import dataclasses
 import sys
 
@@ -8,6 +9,7 @@ import pytest
 
 import rayrdma
 from rayrdma.replication.serde.calls import pack
+from rayrdma.replication.serde.references import IS_NEW_CALL
 from rayrdma.replication.serde.values import load_received
 from rayrdma.testing import SimulatedCluster
 
@@ -69,3 +71,31 @@ def test_an_item_with_slots_gets_its_new_field_after_a_restart(release):
         item = release(attrs.define, size=0, weight=9)
         cluster.restart()
         assert queue.get(timeout=1) == item(5, 9)
+
+
+def test_a_key_with_a_field_that_a_dict_lacks_is_refused_until_a_restart(release):
+    frozen = dataclasses.dataclass(frozen=True)
+    with SimulatedCluster() as cluster:
+        entries, item = rayrdma.Dict("entries"), release(frozen, size=0)
+        entries["nested", item(5)] = "kept"
+        # The simulated processes share their modules, so this stands for the next release's key.
+        vars(newer := item(5))["weight"] = 1
+        for use in (entries.setdefault, entries.pop, entries.get, lambda key: entries.update({key: "lost"})):
+            with pytest.raises(AttributeError, match=r"Item has no field weight; .* restart the cluster"):
+                use(("nested", newer))
+        entries["value"] = newer
+        item = release(frozen, size=0, weight=9)
+        cluster.restart()
+        entries["nested", item(5, 1)] = "added"
+        assert [*entries.values()] == ["kept", item(5, 1), "added"]
+
+
+def test_an_actor_refuses_a_slot_that_it_would_drop(release):
+    newer = release(attrs.frozen, size=0, weight=9)
+    packed = pack([newer(5, 1)])
+    item = release(attrs.frozen, size=0)
+    assert load_received(packed)[0][0] == item(5)
+    context = contextvars.copy_context()
+    context.run(IS_NEW_CALL.set, True)
+    with pytest.raises(AttributeError, match="Item has no field weight"):
+        context.run(load_received, packed)
