@@ -170,9 +170,12 @@ def construction_code(cls: type) -> list[FunctionType]:
 
 
 def may_stay_unset(cls: type, name: str) -> bool:
-    """Return whether a dataclass has a handwritten ``__init__`` that can return without setting a field."""
+    """Return whether a dataclass has a handwritten ``__init__`` or ``__setattr__`` that may not set a field."""
     if not is_dataclass(cls) or hasattr(cls, "__pydantic_fields__"):
         return False
+    setter = getattr_static(cls, "__setattr__")
+    if type(setter) is FunctionType and not _is_generated(setter) and has_class_default(cls, name):
+        return True  # it may keep the value under another name
     functions = construction_code(cls)
     written = [each for each in functions if each.__name__ == "__init__"]
     if not written:

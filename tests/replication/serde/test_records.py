@@ -46,6 +46,19 @@ def test_a_field_that_a_constructor_sets_only_sometimes_arrives_as_it_was_sent(s
     assert vars(received) == vars(Sometimes(size))
 
 
+@dataclasses.dataclass
+class Renaming:
+    size: int = 1
+
+    def __setattr__(self, name, value):
+        object.__setattr__(self, f"_{name}", value)
+
+
+def test_a_field_that_is_kept_under_another_name_arrives_as_it_was_sent():
+    (received,), _ = load_received(pack([Renaming(4)]))
+    assert vars(received) == {"_size": 4}
+
+
 def test_a_field_that_a_constructor_always_computes_gets_no_default():
     with pytest.raises(AttributeError, match="lacks tag, which classify sets"):
         load_received(pack([Always.__new__(Always)]))
