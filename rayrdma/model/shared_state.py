@@ -17,13 +17,13 @@ from dataclasses import is_dataclass
 from enum import Enum
 from functools import cached_property, lru_cache, partial
 from importlib.util import module_from_spec
-from itertools import chain, count, islice
-from operator import is_, methodcaller
+from itertools import chain, count
 from types import CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
 from typing import Any, NamedTuple
 
 import msgspec
 
+from .containers import Containers, holds_same, items_of
 from .errors import ProtocolError
 from .memos import Memos, cached_calls, slots_of
 from .source_location import is_library_file
@@ -31,7 +31,6 @@ from .source_location import is_library_file
 MAX_SAMPLES, MAX_SAMPLED_ITEMS = 400, 200_000
 """The limits on the comparisons between events, and on the items in all of them."""
 _MISSING = object()
-_VALUES = methodcaller("values")
 _ATOMS = frozenset((type(None), bool, int, float, str, bytes))
 
 
@@ -74,7 +73,7 @@ class SharedState:
                 self._visit(name, value)
         for label, namespace, names in self._names.values():
             self._watch_namespace(label, namespace, namespace.__setitem__, namespace.__delitem__, [*names])
-        containers = _Containers(self._container_names, self._containers)
+        containers = Containers(self._container_names, self._containers)
         if self._containers:
             self._watched.append(_Watched(containers.is_unchanged, containers.undo))
         self._size += len(containers.items)
@@ -165,7 +164,7 @@ class SharedState:
         hint = " (a defaultdict also grows when it is read)" if isinstance(container, defaultdict) else ""
         self._container_names.append(name + hint)
         self._containers.append(container)
-        self._add(name, *_items_of(container))
+        self._add(name, *items_of(container))
 
     def _visit_instance(self, name: str, instance: Any) -> None:
         self._add(name, kind := type(instance))
@@ -292,57 +291,7 @@ class SharedState:
                 assign(name, before[name]) if name in before else delete(name)
             return label.format(changed[0]) if changed else None
 
-        self._watched.append(_Watched(partial(_holds_same, values, values()), undo))
-
-
-class _Containers:
-    """The items of many containers in flat lists, so that a large table takes little space and is compared quickly."""
-
-    def __init__(self, names: list[str], containers: list[Any]) -> None:
-        self._names, self._containers = names, containers
-        self._dicts = [each for each in containers if isinstance(each, dict)]
-        self._lengths = [*map(len, containers)]
-        self.items = self._read()
-
-    def _read(self) -> list[Any]:
-        return [*chain.from_iterable(self._containers), *chain.from_iterable(map(_VALUES, self._dicts))]
-
-    def is_unchanged(self) -> bool:
-        return [*map(len, self._containers)] == self._lengths and _holds_same(self._read, self.items)
-
-    def undo(self) -> str | None:
-        keys, values = iter(self.items), iter(self.items[sum(self._lengths) :])
-        changed = None
-        for name, container, length in zip(self._names, self._containers, self._lengths, strict=True):
-            before = [*islice(keys, length)]
-            if isinstance(container, dict):
-                before += islice(values, length)
-            if _restore(container, before):
-                changed = changed or name
-        return changed
-
-
-def _items_of(container: Any) -> list[Any]:
-    return [*container, *container.values()] if isinstance(container, dict) else [*container]
-
-
-def _restore(container: Any, before: list[Any]) -> bool:
-    """Give a container its earlier `_items_of` back, and return whether it had changed."""
-    # A set may have only another order.
-    if container == {*before} if isinstance(container, set) else _holds_same(partial(_items_of, container), before):
-        return False
-    container.clear()
-    if isinstance(container, dict):
-        for key, value in zip(before, before[len(before) // 2 :], strict=False):
-            container[key] = value
-    else:
-        (container.update if isinstance(container, set) else container.extend)(before)
-    return True
-
-
-def _holds_same(read: Callable[[], list[Any]], before: list[Any]) -> bool:
-    now = read()
-    return len(now) == len(before) and all(map(is_, now, before))
+        self._watched.append(_Watched(partial(holds_same, values, values()), undo))
 
 
 def _is_special(name: str) -> bool:
