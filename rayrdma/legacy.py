@@ -122,7 +122,6 @@ MOVED_MODULES = {
     "mutation_score": "laboratory.studies.mutation_score.score",
     "reference": "laboratory.inputs.reference",
     "replication.atomic": "replication.state_machine.atomic",
-    "replication.class_state": "replication.serde.class_state",
     "replication.conversion": "replication.serde.conversion",
     "replication.copies": "replication.serde.values",
     "replication.digest": "replication.serde.digest",

@@ -21,7 +21,7 @@ REPLICATION = (
     *("coroutines", "inspection", "pools", "client", "executor", "lifecycle"),
 )
 FRAMEWORK = (
-    *("common", "determinism", "outside", "steps", "node", "code", "spec", "persistence", "caller/sessions"),
+    *("common", "determinism", "outside", "steps", "node", "code", "watch", "spec", "persistence", "caller/sessions"),
     *("caller/refs", "caller/remote", "caller", "replica", "hosting", "services", "directory", "api", "primitives"),
 )
 LAYERS: tuple[tuple[str, ...], ...] = (
@@ -164,8 +164,7 @@ def test_what_the_simulator_runs_does_no_io() -> None:
     banned = {"time", "os", "io", "socket", "asyncio", "threading", "secrets", "subprocess", "pathlib", "logging"}
     allowed = {
         "replication/state_machine/context.py": {"time"},  # of now(), for classes that are tested by themselves
-        "replication/serde/global_state.py": {"os"},  # to warn about a method that changes os.environ
-        "replication/serde/process_settings.py": {"os"},  # or the time zone
+        "replication/serde/process_settings.py": {"os"},  # to notice a change of the time zone
         "replication/serde/pickling.py": {"io"},  # BytesIO
         "replication/serde/script_classes.py": {"secrets"},  # for the id of a class, which its pickle carries
         "replication/serde/old_pickles.py": {"io"},

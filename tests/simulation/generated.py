@@ -23,17 +23,21 @@ FROM_THE_LOG = {
     "random": "random.random()",
     "uuid": "uuid.uuid4().hex",
     "secrets": "secrets.token_hex(4)",
+    "duration": "time.perf_counter_ns()",
 }
-SOURCES = FROM_THE_LOG | {
-    "file": "Path(self.path).read_text()",
-    "set order": "self.waiting.pop()",
-    "hash": "hash(self)",
-    "id": "id(self.entries)",
-    "pid": "simulated.os.getpid()",
-    "perf_counter": "time.perf_counter_ns()",
-    "global": "next(COUNTER)",
-}
-"""An expression for each source."""
+FLAGGED = {"file": "Path(self.path).read_text()", "id": "id(self.entries)", "pop": "self.waiting.pop()"}
+SOURCES = (
+    FROM_THE_LOG
+    | FLAGGED
+    | {
+        "set order": "next(map(set.pop, [self.waiting]))",
+        "hash": "hash(self)",
+        "pid": "simulated.os.getpid()",
+        "perf_counter": "simulated.time.perf_counter_ns()",
+        "global": "next(CACHED_COUNTER)",
+    }
+)
+"""An expression for each source. The leader's hook sees none of the last five."""
 USES = "result", "state", "both"
 HOSTS = "alone", "atomic", "pooled", "pooled atomic"
 LARGE_PADDING_BYTES = 100_000
@@ -53,7 +57,7 @@ from time import monotonic_ns
 import rayrdma
 from rayrdma.actors.replicated.replica import clock as simulated
 
-COUNTER = itertools.count(1)
+CACHED_COUNTER = itertools.count(1)
 
 
 class Generated:
@@ -93,8 +97,8 @@ class Method:
 
     @property
     def may_diverge(self):
-        """Whether a replay may differ. A file access is always detected before the call is logged."""
-        return not (self.declared or self.source in FROM_THE_LOG or self.source == "file")
+        """Whether a replay may differ. A flagged call is not replayed."""
+        return not (self.declared or self.source in FROM_THE_LOG or self.source in FLAGGED)
 
     def text(self):
         return METHOD.format(

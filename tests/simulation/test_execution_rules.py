@@ -9,6 +9,7 @@ import operator
 import os
 import secrets
 import time
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from types import CodeType
@@ -307,6 +308,15 @@ def follower_trial(_):
         assert [*table.status().nondeterministic] == ["Table.take"]
 
 
+def outside_change(_):
+    with SimulatedCluster(storage=False) as cluster:
+        table = test_costly_checks.filled(cluster, {})
+        shared = test_costly_checks.Table.shared
+        with suppress(rayrdma.UsageError):
+            assert not table.share(), "the call was acknowledged"
+        assert test_costly_checks.Table.shared == shared
+
+
 def program(*steps, is_loud=False, seeds=1, **options):
     def scenario(directory):
         for seed in range(seeds):
@@ -333,6 +343,7 @@ SCENARIOS = {
         withheld_call,
         released_entry,
         follower_trial,
+        outside_change,
     )
 } | {
     "repair": program((PID, True), "settle", "kill"),
@@ -350,7 +361,9 @@ SCENARIOS = {
     "loud_pooled_rollback": program(*FAILURES, *RARE_TIME, "roll_back", host="pooled atomic", is_loud=True, **LARGE),
     "declared": program((Method("pid", "both", declared=True), True), "kill", replicas=1),
     "effect": program((Method("file", "both"), True), "restore", host="pooled"),
-    "trial": program((Method("set order", "both"), True), (Method("id", "both"), True), "kill", replicas=1),
+    "trial": program((Method("set order", "both"), True), (Method("hash", "both"), True), "kill", replicas=1),
+    "flagged": program(*past_its_trials(Method("id", "both")), "kill", replicas=1, **LARGE),
+    "reading": program(*past_its_trials(Method("duration", "both")), "kill", replicas=1, **LARGE),
     "finding": program((PID, True), "settle", (PID, True), "kill"),
 }
 
@@ -391,7 +404,7 @@ def test_a_mutant_is_caught(patch, tmp_path, monkeypatch):
 
 
 def test_every_rule_and_scenario_has_a_mutant():
-    assert {patch.name.partition(":")[0] for patch in PATCHES} == {"L11", *(f"E{number}" for number in range(1, 7))}
+    assert {patch.name.partition(":")[0] for patch in PATCHES} == {"L11", *(f"E{number}" for number in range(1, 9))}
     assert {patch.told_by for patch in PATCHES} == {*SCENARIOS}
 
 

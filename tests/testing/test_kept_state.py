@@ -80,11 +80,11 @@ def test_a_method_that_returns_with_its_lock_held_is_not_executed(simulated_clus
 @pytest.mark.sampled
 @each_kind
 @pytest.mark.parametrize(("method", "name"), [("count", "CALLS"), ("see", "SEEN")])
-def test_a_method_that_changes_a_global_causes_a_warning(simulated_cluster, recwarn, pool, method, name):
+def test_a_method_that_changes_a_global_is_refused(simulated_cluster, recwarn, pool, method, name):
     keeper = rayrdma.replicated(pool=pool)(Keeper).remote()
     assert keeper.square(3) == 10
     assert not recwarn.list
-    with pytest.warns(UserWarning, match=f"^a method of Keeper changes the global {name}, .*; keep the value in self"):
+    with pytest.raises(rayrdma.UsageError, match=f"was not executed, because it changes the global {name}, .* in self"):
         getattr(keeper, method)()
 
 
@@ -115,10 +115,10 @@ def test_a_sentinel_survives_a_failover_and_a_restore(simulated_cluster, pool):
 
 
 @each_kind
-def test_a_method_that_changes_a_default_argument_causes_a_warning_and_gets_no_trial(simulated_cluster, pool):
+def test_a_method_that_changes_a_default_argument_is_refused(simulated_cluster, pool):
     slot = rayrdma.replicated(pool=pool)(Slot).remote()
-    with pytest.warns(UserWarning, match="^a method of Slot changes the default of seen in Slot.count, .* in self"):
-        assert [slot.count() for _ in range(4)] == [1, 2, 3, 4]
+    with pytest.raises(rayrdma.UsageError, match=r"changes the default of seen in Slot\.count, .* in self"):
+        slot.count()
 
 
 class Launcher:
@@ -126,11 +126,11 @@ class Launcher:
         return [os.environ.update({name: value}) for name in ["SETTING_OF_A_TEST"]]
 
 
-def test_a_method_that_changes_the_environment_causes_a_warning(simulated_cluster, monkeypatch):
+def test_a_method_that_changes_the_environment_is_refused(simulated_cluster, monkeypatch):
     monkeypatch.setenv("SETTING_OF_A_TEST", "old")
     launcher = rayrdma.replicated(Launcher).remote()
     launcher.configure("old")
-    with pytest.warns(UserWarning, match="^a method of Launcher changes os.environ, .* in the actor's runtime_env$"):
+    with pytest.raises(rayrdma.UsageError, match=r"it changes os\.environ, .* in the actor's runtime_env$"):
         launcher.configure("new")
 
 

@@ -99,7 +99,8 @@ def replicated(
     """Turn a class into a replicated actor class. Use as ``@replicated`` or ``@replicated(replicas=5)``.
 
     Every replica executes the same calls in the same order. Put a method's I/O into a `step`. The state, the
-    arguments and the results must be picklable. Create an actor with ``Class.remote(...)``.
+    arguments and the results must be picklable. Create an actor with ``Class.remote(...)``. The class attribute
+    ``pure_packages`` may list compiled packages that have no effects and no randomness, so that replicas replay them.
 
     Args:
         replicas: the number of processes that hold a copy of the state. The actor stays available while one of them is

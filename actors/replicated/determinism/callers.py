@@ -14,6 +14,7 @@ _RUNNERS = (
     *(f"rayrdma.replication.{package}." for package in ("state_machine", "coroutines")),
     "rayrdma.replication.event_loop.",  # the frames that 1556f0b7 has stored keep this name in their globals
     "rayrdma.actors.replicated.code.constructor",
+    "rayrdma.actors.replicated.watch.hook",
 )
 """The modules that call the user's methods and constructors."""
 _FRAMES = "rayrdma.replication.coroutines.frames."
@@ -48,9 +49,13 @@ class CallerRule(dict[str, int]):
         self[module] = role
         return role
 
-    def is_method_calling(self) -> bool:
-        """Return whether the current call counts. It never does on a thread that the method has started."""
-        frame: FrameType | None = _getframe(1)
+    def excludes(self, module: str) -> bool:
+        """Return whether nothing counts that a module's functions do, or call."""
+        return self[module] == _OTHER_WORK
+
+    def is_method_calling(self, frame: FrameType | None = None) -> bool:
+        """Return whether a call, by default the current one, counts. It never does on a thread of the method."""
+        frame = frame or _getframe(1)
         has_user_frame = False
         while frame is not None:
             role = self[frame.f_globals.get("__name__", "")]
@@ -63,9 +68,9 @@ class CallerRule(dict[str, int]):
             frame = frame.f_back
         return False
 
-    def method_frames(self) -> Iterator[FrameType]:
+    def method_frames(self, frame: FrameType | None = None) -> Iterator[FrameType]:
         """Yield the frames of the running method and of the functions that it has called, innermost first."""
-        frame: FrameType | None = _getframe(1)
+        frame = frame or _getframe(1)
         while frame is not None and (role := self[frame.f_globals.get("__name__", "")]) != _RUNNER:
             if role == _USER:
                 yield frame

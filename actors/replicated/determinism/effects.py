@@ -1,7 +1,6 @@
 """Records in `Execution.effect` that a command has reached outside its process, using the interpreter's audit events.
 
-No event is raised for a file or socket that is already open, or for what compiled code does by itself. `written_bytes`
-finds the writes among those, in the calls that a leader checks.
+Unlike the leader's ``watch``, these events show which file is opened, and can stop an effect before it happens.
 """
 
 from __future__ import annotations
@@ -16,7 +15,6 @@ from typing import Any
 from rayrdma.actors.replicated.determinism.callers import PER_PROCESS_WORK, CallerRule
 from rayrdma.actors.replicated.determinism.outdated_files import OUTDATED_PATHS, check_not_outdated
 from rayrdma.actors.replicated.determinism.patches import Patch
-from rayrdma.actors.replicated.determinism.written_bytes import COUNTERS_PATH
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import READ_MOMENT
 from rayrdma.replication.state_machine.context import MethodContext, current_context
@@ -35,7 +33,9 @@ EFFECTS = {
 }
 """The effect that each audit event stands for."""
 _CALLERS = CallerRule((*PER_PROCESS_WORK, "traceback", "zoneinfo"))
-_HARMLESS_PATHS = "/dev/null", ":memory:", "/etc/localtime", "/etc/timezone", COUNTERS_PATH
+_HARMLESS_PATHS = "/dev/null", ":memory:", "/etc/localtime", "/etc/timezone"
+_CPU_LIMITS = "/sys/fs/cgroup/cpu.max", "/sys/fs/cgroup/cpu/cpu.cfs_"
+"""Libraries read these to choose a number of threads."""
 _TIME_ZONE_DIRECTORY = "/zoneinfo"
 """Part of the path of the system's time zones, and of the copies in tzdata, pytz and dateutil."""
 
@@ -76,5 +76,10 @@ def _record_in(context: MethodContext, event: str, args: tuple[Any, ...]) -> Non
 def _is_harmless(event: str, args: tuple[Any, ...]) -> bool:
     if event not in ("open", "sqlite3.connect", "os.listdir", "os.scandir") or not isinstance(args[0], str | PathLike):
         return False
-    path, is_write = str(args[0]), event == "open" and bool(args[2] & (O_WRONLY | O_RDWR))
-    return path in _HARMLESS_PATHS or (_TIME_ZONE_DIRECTORY in path and not is_write)
+    return is_harmless_path(str(args[0]), is_write=event == "open" and bool(args[2] & (O_WRONLY | O_RDWR)))
+
+
+def is_harmless_path(path: str, is_write: bool) -> bool:
+    """Return whether a replay may use a file again."""
+    is_table = _TIME_ZONE_DIRECTORY in path or path.startswith(_CPU_LIMITS)
+    return path in _HARMLESS_PATHS or (is_table and not is_write)

@@ -16,6 +16,7 @@ from rayrdma.actors.replicated.determinism import (
     finalizers,
     generators,
     output,
+    readings,
     retries,
     torch_generator,
 )
@@ -28,6 +29,11 @@ _FOR_CONSTRUCTORS = PatchGroup({
     "random": generators.seeding_patches,
     "numpy.random": generators.seeding_patches,
     "ray.runtime_context": current_actor.current_actor_patches,
+})  # fmt: skip
+_FOR_READINGS = PatchGroup({
+    "time": readings.counter_patches,
+    "posix": readings.pid_patches,
+    "os": readings.environment_patches,
 })  # fmt: skip
 _FOR_METHODS = PatchGroup({
     "time": clock.time_patches,
@@ -45,7 +51,6 @@ _FOR_METHODS = PatchGroup({
     "gc": finalizers.gc_patches,
     "builtins": output.print_patches,
     "contextlib": output.redirection_patches,
-    "importlib.machinery": output.bytecode_patches,
     "logging": output.logging_patches,
     "warnings": output.warning_patches,
     "ray.util.metrics": output.metric_patches,
@@ -57,12 +62,13 @@ def install() -> None:
     """Patch this process for good. Outside replicated methods, everything behaves as before."""
     _FOR_CONSTRUCTORS.acquire()
     _FOR_METHODS.acquire()
+    _FOR_READINGS.acquire()
 
 
 @contextmanager
 def installed() -> Iterator[None]:
     """Do what `install` does, but only for the duration of the ``with`` block."""
-    with _FOR_CONSTRUCTORS.applied(), _FOR_METHODS.applied():
+    with _FOR_CONSTRUCTORS.applied(), _FOR_METHODS.applied(), _FOR_READINGS.applied():
         yield
 
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 import sys
 import warnings
 from collections.abc import Callable, Iterator
-from contextlib import nullcontext
 from functools import wraps
 from io import StringIO
 from logging import FileHandler, Handler, StreamHandler
@@ -20,7 +19,6 @@ from rayrdma.actors.replicated.determinism.callers import CallerRule
 from rayrdma.actors.replicated.determinism.in_place import find_builtin, redirect
 from rayrdma.actors.replicated.determinism.patches import Patch, replace_attribute
 from rayrdma.actors.replicated.determinism.sources import sources_of
-from rayrdma.actors.replicated.determinism.written_bytes import as_output
 from rayrdma.replication.state_machine.context import current_context
 
 _CALLERS = CallerRule()
@@ -53,9 +51,7 @@ def _print(real: Callable[..., None]) -> Callable[..., None]:
             stream = sys.stdout if kwargs.get("file") is None else kwargs["file"]
             if _is_process_stream(stream) and _is_silenced(stream):
                 kwargs["file"] = StringIO()  # the arguments are still converted, which may raise
-        is_output = any(kwargs.get("file") is each for each in (None, sys.stdout, sys.stderr))
-        with as_output() if is_output else nullcontext():
-            real(*args, **kwargs)
+        real(*args, **kwargs)
 
     return print_once
 
@@ -79,18 +75,6 @@ def redirection_patches(contextlib: ModuleType) -> Iterator[Patch]:
     yield replace_attribute(contextlib._RedirectStream, "__enter__", enter_and_record)
 
 
-def bytecode_patches(machinery: ModuleType) -> Iterator[Patch]:
-    """Yield the patch that keeps the cached bytecode of an import from counting as a method's write."""
-    set_data = machinery.SourceFileLoader.set_data
-
-    @wraps(set_data)
-    def set_data_as_output(*args: Any, **kwargs: Any) -> None:
-        with as_output():
-            set_data(*args, **kwargs)
-
-    yield replace_attribute(machinery.SourceFileLoader, "set_data", set_data_as_output)
-
-
 def _stays_in_process(handler: Handler) -> bool:
     if isinstance(handler, StreamHandler):
         return not isinstance(handler, FileHandler) and not _is_process_stream(handler.stream)
@@ -103,8 +87,7 @@ def logging_patches(logging: ModuleType) -> Iterator[Patch]:
 
     @wraps(handle)
     def handle_once(self: Handler, record: Any) -> Any:
-        with as_output():
-            return False if _is_silenced(self) else handle(self, record)
+        return False if _is_silenced(self) else handle(self, record)
 
     @wraps(add_handler)
     def add_and_record(self: Any, hdlr: Handler) -> None:
@@ -123,8 +106,7 @@ def warning_patches(module: ModuleType) -> Iterator[Patch]:
     @wraps(show)
     def show_once(message: warnings.WarningMessage) -> None:
         if message.filename == seeded.__file__ or not _is_silenced(warnings.catch_warnings):
-            with as_output():
-                show(message)
+            show(message)
 
     @wraps(enter)
     def enter_and_record(self: Any) -> Any:
@@ -145,7 +127,6 @@ def metric_patches(metrics: ModuleType) -> Iterator[Patch]:
         if _is_silenced(self):
             attributes, self = vars(self), object.__new__(type(self))
             vars(self).update(attributes, _metric=discarding)
-        with as_output():
-            record(self, *args, **kwargs)
+        record(self, *args, **kwargs)
 
     yield replace_attribute(metrics.Metric, "_record", record_once)

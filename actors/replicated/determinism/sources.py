@@ -5,6 +5,7 @@ Stored commands are replayed with these streams, so the derivation is a stored f
 
 from __future__ import annotations
 
+from contextvars import Context
 from hashlib import blake2b, shake_256
 from random import SystemRandom
 from typing import Any
@@ -39,7 +40,7 @@ class Sources:
 
     def derive(self, purpose: str) -> bytes:
         """Return 64 secret bytes that depend only on the moment and the purpose. A read gets a random key."""
-        self._key = self._key or SystemRandom().randbytes(KEY_BYTES)
+        self._key = self._key or Context().run(SystemRandom().randbytes, KEY_BYTES)  # outside the method
         return blake2b(f"{self.moment.seed}/{purpose}".encode(), key=self._key, person=b"rayrdma sources").digest()
 
     def seed(self, library: str) -> int:

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
 from functools import wraps
 from traceback import walk_stack
-from types import CodeType, FrameType, ModuleType
+from types import ModuleType
 from typing import Any
 
 from rayrdma.actors.replicated.determinism.patches import ImportWatcher, Patch, replace_attribute
@@ -93,24 +93,12 @@ def torch_patches(torch: ModuleType) -> Iterator[Patch]:
             return execute(machine, *args, **kwargs)
 
     yield from default_generator_patches(torch)
-    if (context := current_context(None)) is not None and has_own_sources(context):
-        _swap_until_return(torch, context, execute.__code__)
+    context = current_context(None)
+    is_executing = any(frame.f_code is execute.__code__ for frame, _ in walk_stack(sys._getframe()))
+    if isinstance(context, ActorMachine) and is_executing and has_own_sources(context):
+        (swap := ExitStack()).enter_context(_swapped(torch, context))
+        context.on_return = swap.close
     yield replace_attribute(ActorMachine, "execute", execute_with_generator)
-
-
-def _swap_until_return(torch: ModuleType, context: MethodContext, code: CodeType) -> None:
-    """Swap the generator for the rest of a call that started without the patch. A profile hook sees the call's end."""
-    running = next((frame for frame, _ in walk_stack(sys._getframe()) if frame.f_code is code), None)
-    if running is None or sys.getprofile() is not None:
-        return
-    (swap := ExitStack()).enter_context(_swapped(torch, context))
-
-    def watch(frame: FrameType, event: str, _: object) -> None:
-        if frame is running and event == "return":
-            sys.setprofile(None)
-            swap.close()
-
-    sys.setprofile(watch)
 
 
 class SeedDetector:

@@ -10,20 +10,12 @@ import os
 from collections.abc import Callable
 from contextlib import suppress
 
-from rayrdma.actors.replicated.determinism.written_bytes import as_output
-from rayrdma.model.regions import Piece
 from rayrdma.replication.blobs.blob import Blob
 from rayrdma.replication.blobs.bundle import Bundle, as_bundle, by_name, is_bundle, with_blobs
 from rayrdma.replication.consensus.interface import BackgroundCall
 from rayrdma.transports.blob_files import WHILE_MAPPED, BlobFiles
 
 TOKEN_BYTES = 16
-
-
-def new_blob_in(files: BlobFiles, content: Piece) -> Blob:
-    """Create a blob. That may happen in the middle of a call, but is no effect of its method."""
-    with as_output():
-        return files.put(content)
 
 
 def fork_with_blobs(
@@ -33,7 +25,7 @@ def fork_with_blobs(
     timeout_s: float,
 ) -> BackgroundCall | None:
     """Start a function whose result may be a bundle, with a ``fork`` that carries only plain bytes."""
-    token = new_blob_in(files, os.urandom(TOKEN_BYTES))
+    token = files.put(os.urandom(TOKEN_BYTES))
 
     def run_in_child() -> bytes:
         result = function()

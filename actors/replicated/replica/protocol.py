@@ -20,16 +20,16 @@ from rayrdma.actors.replicated.code.importer import USER_PROCESS_MODULES, Module
 from rayrdma.actors.replicated.code.stray_threads import end_stray_threads
 from rayrdma.actors.replicated.common.forked_call import fork_call, fork_paused_call
 from rayrdma.actors.replicated.common.time_slices import TimeSlices
-from rayrdma.actors.replicated.determinism.written_bytes import start_measuring
 from rayrdma.actors.replicated.node.segments import Segments
 from rayrdma.actors.replicated.replica.blob_carrier import BlobCarrier
 from rayrdma.actors.replicated.replica.election import StableOmega
-from rayrdma.actors.replicated.replica.forked_blobs import fork_with_blobs, new_blob_in
+from rayrdma.actors.replicated.replica.forked_blobs import fork_with_blobs
 from rayrdma.actors.replicated.replica.journaler import Journaler
 from rayrdma.actors.replicated.replica.machine_factory import build_machine
 from rayrdma.actors.replicated.replica.memory_connections import MemoryConnections
 from rayrdma.actors.replicated.replica.watchdog import SharedMarkers
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
+from rayrdma.actors.replicated.watch.hook import ProfileHook
 from rayrdma.model.cached import cached_property
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import MALFORMED_DATA_ERRORS, UNLIMITED_BYTES, Record, Region, Value
@@ -183,9 +183,9 @@ class ReplicaProtocol(Protocol):
             fork=partial(fork_with_blobs, fork_call, self.blobs) if may_fork else None,
             fork_paused=fork_paused_call if may_fork else None,
             has_trying_followers=self.spec.replicas > 1,
-            new_blob=partial(new_blob_in, self.blobs),
+            new_blob=self.blobs.put,
             initial_state=self.spec.first,
-            watch_writes=start_measuring,
+            new_watch=ProfileHook,
             is_leader=lambda: self.replica.leader is not None,
             restart_to_check=self._restart_to_check,
             checked_methods=self.checked_methods,

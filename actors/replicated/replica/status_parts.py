@@ -21,13 +21,13 @@ from msgspec.structs import replace
 
 from rayrdma.actors.replicated.code.bundle import ClassCode, read_code
 from rayrdma.actors.replicated.spec.status import ALL_MEMBERS, MailStatus, MemberStatus, PoolStatus, TaskStatus
+from rayrdma.actors.replicated.watch.hook import ProfileHook
 from rayrdma.replication.carry_over.older_code import frames_in, older_version
 from rayrdma.replication.consensus.interface import NO_STATE
 from rayrdma.replication.consensus.state import ReplicaState
-from rayrdma.replication.coroutines.event_loop.tasks import STEP_CODE, Task
+from rayrdma.replication.coroutines.event_loop.tasks import Task
 from rayrdma.replication.coroutines.frames.layout import code_of
 from rayrdma.replication.coroutines.machine import CoroutineMachine
-from rayrdma.replication.coroutines.scheduler import Scheduler
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.outbox import MAX_RECENT_FAILURES, Outbox
@@ -144,14 +144,14 @@ def running_method(thread: Thread) -> FrameType | None:
     The stack of ``thread`` is searched first, and then those of the other threads.
     """
     frames = _current_frames()
-    runners = unwrap(ActorMachine.execute).__code__, Scheduler.call_sync.__code__, STEP_CODE
+    runners = ActorMachine.run_user_code.__code__, ProfileHook.run.__code__
     for ident in sorted(frames, key=lambda ident: ident != thread.ident):
         stack = list(walk_stack(frames[ident]))
         # A thread that is installing a snapshot is only catching up, so do not report it as a slow method.
         if any(frame.f_code is unwrap(ReplicaState.install).__code__ for frame, _ in stack):
             continue
         for (frame, _), (caller, _) in pairwise(stack):
-            if caller.f_code in runners and not _is_replication_code(frame):
+            if caller.f_code in runners and frame.f_code not in runners and not _is_replication_code(frame):
                 return frame
     return None
 

@@ -116,7 +116,7 @@ class StatusReporter:
             # Read without the lock, which a slow method may be holding.
             outbox_status(machine.outboxes, self._delivery_error),
             pool_status(machine, members, self._delivery_error) if isinstance(machine, Pool) else None,
-            nondeterministic=incarnation.executor.findings.copy(),
+            nondeterministic=incarnation.executor.flagged | incarnation.executor.findings,
             has_diverged=bool(divergence),
             tasks=with_older_calls(task_status(machine), machine.outboxes.get(""), version),
             copied_bytes=incarnation.executor.copied_bytes.copy(),

@@ -143,7 +143,7 @@ class ReplicaStatus(msgspec.Struct, frozen=True):
         messages: the actor's pending and failed messages.
         objects: the status of the pooled actors if the replica belongs to a pool, and None otherwise.
         restarting: whether the replica is restarting, and will participate again afterwards.
-        nondeterministic: why each method that replicas cannot replay is so, by the method's name.
+        nondeterministic: by a method's name, why replicas cannot replay some or all of its calls.
         has_diverged: whether the replica has failed to reproduce a call, in which case ``trouble`` says which.
         tasks: the actor's suspended calls and background tasks.
         copied_bytes: as in `Status`, for the calls that this replica has led.

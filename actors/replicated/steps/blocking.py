@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any
 
 from rayrdma.actors.replicated.determinism.clock import advance_clock
-from rayrdma.actors.replicated.determinism.written_bytes import as_output
 from rayrdma.actors.replicated.outside.blocking import waits_of
 from rayrdma.actors.replicated.outside.calls import checksum_of
 from rayrdma.actors.replicated.outside.context import IN_METHODS_THREAD, outside_method, running_machine
@@ -69,5 +68,4 @@ def _logged_answer(machine: ActorMachine, step: Any, arguments: bytes, checksum:
 def _run(machine: ActorMachine, step: Any, arguments: bytes) -> bytes:
     launcher = machine.execution.launcher
     assert launcher is not None
-    with as_output():  # what the step prints would otherwise hide a write of the method itself
-        return outside_method(launcher.run_step, step, arguments)
+    return outside_method(launcher.run_step, step, arguments)

@@ -130,10 +130,12 @@ class Finding(Record, frozen=True):
     Attributes:
         method: the method's name, such as ``Ledger.add``. If the method at fault is unknown, the names of all suspects.
         reason: the evidence, as a verb phrase such as ``opens a file``.
+        is_per_call: whether the leader sees that in each call that does it, so that the other calls can be replayed.
     """
 
     method: str
     reason: str
+    is_per_call: bool = False
 
 
 DIGEST, STATE, PROOF, SNAPSHOT, DIGEST_RESULT = range(5)
@@ -213,7 +215,7 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
             It is 0 for other results, and None in the outcomes of release 0.2.0.
         other_results: an outcome for each of the command's `Execution.other_results`.
         had_large_trial: whether the command had a trial on a large state, which a later leader need not repeat.
-        inputs: the command's `Moment.inputs`; None if it has called no blocking step, or has ``new_state``.
+        inputs: the command's `Moment.inputs`; None if it has none, or has ``new_state``.
         sample: None, unless the call was checked, or was its method's first, second, fourth and so on.
         audited_size: with the result of a background digest, the actor's size in bytes when that began, if known.
     """

@@ -28,6 +28,8 @@ FORMAT_WITH_NAMED_CALLS_IN_TREES = 8
 """Release 0.6.0. A cancellation also reaches a call with a chosen id, if no other caller waits for it."""
 FORMAT_WITH_FITTING = 8
 """Release 0.6.0. An upgrade matches all Enum members by name, fills in defaults, and frees an idle loop's permit."""
+FORMAT_WITH_READINGS = 8
+"""Release 0.6.0. A command's inputs include its readings of ``perf_counter``, ``getpid`` and the environment."""
 
 KEY_SUFFIX = b"\1"
 """Ends each new key. Release 0.4.0 ignores the number, and would replay a key of 32 bytes under the rules of 0.3.0."""

@@ -58,7 +58,7 @@ class Moment(Record, frozen=True):
         clock_ns: the log time that earlier commands reached by sleeping. The command's clock starts no earlier.
         clock_jumps: where the command's clock caught up with the leader's: the log times before and after each jump.
             The first execution appends to this list, and every replay follows it.
-        inputs: the answers of the command's blocking steps. The first execution adds them, and replays take them.
+        inputs: the command's readings, and its blocking steps' answers. The first execution adds them for replays.
         format: the `FORMAT` under which the command first ran. It travels with the command into histories and
             snapshots. Always pass it: the default is for stored moments that lack the field.
     """

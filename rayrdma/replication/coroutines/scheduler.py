@@ -105,7 +105,8 @@ class Scheduler:
         with self.loop.running(self):
             self._start_parked()
             try:
-                if asyncio.iscoroutine(result := self.loop.context.copy().run(method, *args, **kwargs)):
+                result = self.loop.context.copy().run(self._machine.run_user_code, method, args, kwargs)
+                if asyncio.iscoroutine(result):
                     close_coroutine(result)
                     raise UsageError(
                         f"{method.__qualname__} returned a coroutine; make it, or its decorator, async def"
@@ -432,6 +433,10 @@ class Scheduler:
         moment = self._machine.moment
         # The inputs are those of the whole command, and would stay in memory for as long as the task waits (S3).
         return replace(moment, clock_ns=max(moment.clock_ns, self._machine.execution.clock_ns), inputs={})
+
+    def run_user_code(self, function: Callable[..., Any], *args: Any) -> Any:
+        """Call a step of a coroutine, or a callback."""
+        return self._machine.run_user_code(function, args, {})
 
     def before_step(self) -> None:
         """Record how many messages the command has sent before a task's step."""

@@ -16,7 +16,7 @@ from typing import Any
 from rayrdma.replication.serde.paths import attributes_of
 from rayrdma.replication.serde.plain_data import is_of_library
 
-_CHANGING_NAMES = frozenset(
+CHANGING_NAMES = frozenset(
     {"add", "append", "appendleft", "clear", "discard", "extend", "extendleft", "insert", "move_to_end", "pop"}
     | {"popitem", "popleft", "remove", "reverse", "rotate", "setdefault", "sort", "subtract", "update"}
     | {"get_nowait", "put_nowait", "heappop", "heappush", "heapreplace", "insort", "shuffle"}
@@ -81,7 +81,7 @@ def _stores(code: CodeType) -> bool:
     shared = {name for name, source in assigned if source not in _NEW_CONTAINERS}
     fresh = {name for name, _ in assigned} - shared - {*code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]}
     for index, step in enumerate(steps):
-        is_call = step.opname.startswith("LOAD_") and step.opcode in dis.hasname and step.argval in _CHANGING_NAMES
+        is_call = step.opname.startswith("LOAD_") and step.opcode in dis.hasname and step.argval in CHANGING_NAMES
         if is_call or step.opname in _STORES:
             # In ``result[key] = value``, a simple key lies between the container and the store.
             target = steps[index - (2 if step.opname == "STORE_SUBSCR" else 1)]

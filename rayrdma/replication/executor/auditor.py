@@ -39,7 +39,7 @@ from rayrdma.replication.executor.follower_trials import FailedTrial, FollowerTr
 from rayrdma.replication.executor.trial_schedule import TryingFollower
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.serde.values import dump
-from rayrdma.replication.state_machine.execution import StrayThreads
+from rayrdma.replication.state_machine.execution import Execution, StrayThreads, Watch
 from rayrdma.replication.state_machine.outcomes import state_digest
 from rayrdma.replication.state_machine.verifier import Difference, MethodNames
 from rayrdma.version import DIGEST_FORMAT
@@ -80,7 +80,7 @@ class Host(NamedTuple):
             replica makes no trials as a follower.
         has_trying_followers: whether the actor has other replicas with a ``fork_paused``.
         initial_state: the snapshot from which every replica starts; empty if it is unknown.
-        watch_writes: returns a function that tells, once, whether this thread has written to a file since then.
+        new_watch: creates what watches the commands that this replica executes first; None if nothing does.
         new_blob: turns the large parts of results, states and batches into blobs.
         is_leader: returns whether this replica leads.
         restart_to_check: adds a method's name to ``checked_methods``, and raises, so that this replica restarts and
@@ -100,7 +100,7 @@ class Host(NamedTuple):
     fork_paused: Callable[[Callable[[], bytes], float], BackgroundCall | None] | None = None
     has_trying_followers: bool = False
     initial_state: bytes = b""
-    watch_writes: Callable[[], Callable[[], bool]] = lambda: bool
+    new_watch: Callable[[Execution], Watch] | None = None
     new_blob: NewBlob | None = None
     is_leader: Callable[[], bool] = bool
     restart_to_check: Callable[[str], None] = lambda method: None
@@ -263,7 +263,11 @@ class Auditor(TryingFollower):
 
     def _record_findings(self, findings: Sequence[Finding]) -> tuple[Finding, ...]:
         """Record and log the findings that are new, and return those."""
-        new = tuple(finding for finding in findings if finding.method not in self.findings)
+        new = tuple(
+            each
+            for each in findings
+            if each.method not in self.findings and not (each.is_per_call and each.method in self.flagged)
+        )
         self._add_findings(new)
         for finding in new:
             self._host.warn(f"{finding.method} {finding.reason}; {_consequence(finding)}")
@@ -457,6 +461,6 @@ def _consequence(finding: Finding) -> str:
     if SUSPECT_SEPARATOR in finding.method:
         return "the replica gets the leader's state, and the next divergence will show which method is at fault"
     remedy = "move that work into a function with @rayrdma.step"
-    if " " in finding.method:  # it describes parts of coroutines, and not a method
+    if finding.is_per_call or " " in finding.method:  # the latter describes parts of coroutines, and not a method
         return f"only the leader runs such code, and copies the state each time; {remedy}"
     return f"from now on only the leader runs it, and each call copies the state; {remedy}"

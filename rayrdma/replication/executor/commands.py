@@ -9,10 +9,6 @@ from typing import TypeAlias
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import REFUSE, Call
 from rayrdma.replication.coroutines.protocol import StateNotCopyable
-from rayrdma.replication.serde.class_state import check_class_attributes_unchanged, copy_class_attributes
-from rayrdma.replication.serde.global_state import read_globals, warn_if_globals_changed
-from rayrdma.replication.serde.process_settings import changed_settings, read_settings
-from rayrdma.replication.serde.refusals import warn_safely
 from rayrdma.replication.state_machine.dry_run import pack_refusal
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
 from rayrdma.replication.state_machine.verifier import MethodNames
@@ -37,7 +33,7 @@ class MethodInfo:
         is_declared: whether a stand-alone actor's method has ``@rayrdma.by_state``, or calls a method that has.
         calls: how many calls any leader has executed since the last one that was rolled back.
         was_rolled_back: whether that was its latest checked call, so that a retry is checked at any cost.
-        changes_globals: whether the last watched call changed a global, which a trial would change again.
+        flagged_in_a_row: how many of its latest calls on this leader have done something unknown.
         large_trials: how many calls were tried on a state of `COSTLY_CHECK_BYTES` or more.
         needs_set_for_trial: whether a call has found the state too slow to pickle for a trial without a reason.
         is_on_trial: whether this follower has a trial of it that is running, lost, or failed but not logged.
@@ -56,7 +52,7 @@ class MethodInfo:
     is_declared: bool = False
     calls: int = 0
     was_rolled_back: bool = False
-    changes_globals: bool = False
+    flagged_in_a_row: int = 0
     large_trials: int = 0
     needs_set_for_trial: bool = False
     is_on_trial: bool = False
@@ -87,11 +83,13 @@ class Attempt:
         must_try: whether the leader also makes its trial, whatever that costs.
         result: its packed result.
         effect: why it is unfit for replay; empty if nothing has shown that.
+        outside_change: what it has changed outside the instance, with the remedy; empty if nothing.
         digest: returns the digest of the state after it, if a trial has cached that.
         clock_ns, other_results, has_dropped_inputs: as in `Execution`, where a check would overwrite them.
     """
 
     is_sampled = must_try = False
+    outside_change = ""
     result: bytes
     effect: str
     clock_ns: int
@@ -107,6 +105,11 @@ class Attempt:
         self.digest: Callable[[], int] | None = None
 
     @property
+    def expects_state(self) -> bool:
+        """Whether the state after the call will probably be logged. A single flagged call may be a rare branch."""
+        return self.by_state or self.info.flagged_in_a_row > 1
+
+    @property
     def may_be_tried(self) -> bool:
         """Whether a restore would replay the call, and the user's code might then do something else."""
         return self.info.is_user_code and not (self.by_state or self.info.is_read)
@@ -114,7 +117,7 @@ class Attempt:
     @property
     def is_repeatable(self) -> bool:
         """Whether the call, which has run, has done nothing that a trial would do again."""
-        return self.info.is_user_code and not (self.effect or self.has_dropped_inputs or self.info.changes_globals)
+        return self.info.is_user_code and not (self.effect or self.has_dropped_inputs)
 
 
 class Replaced(Exception):
@@ -186,22 +189,3 @@ def still_uncopyable(cls: type, method: str, error: UsageError) -> StateNotCopya
         f"actor.__ray_call__(setattr, <attribute>, None): {error}"
     )
     return StateNotCopyable(str(not_executed(cls, method, cause)))
-
-
-def watch_class(cls: type, info: MethodInfo, can_roll_back: bool) -> Callable[[], None]:
-    """Return a function that warns if a global has changed since, and raises UsageError if a class attribute has.
-
-    That attribute is reset only if the call has a savepoint. Otherwise followers replay the change, and keep it.
-    """
-    attributes = copy_class_attributes(cls)
-    global_values = read_globals(cls)
-    settings = read_settings()
-
-    def check() -> None:
-        info.changes_globals = warn_if_globals_changed(cls, global_values)
-        for name, setting in changed_settings(settings).items():
-            info.changes_globals = True
-            warn_safely(f"a method of {cls.__name__} changes {name}, which is not replicated; {setting.remedy}")
-        check_class_attributes_unchanged(attributes, resets=can_roll_back)
-
-    return check

@@ -177,7 +177,7 @@ class CoroutineExecutor(StandAloneExecutor):
     ) -> Savepoint[SavedState | bytes] | None:
         # Such a tick is a test of its tasks. Without a check, the one at fault would pass.
         if info.method == TICK and _tick_in(command[1]).only:
-            return Savepoint(self, info, command, by_state, watches_class=True)
+            return Savepoint(self, info, command, by_state)
         return StandAloneExecutor.savepoint(self, info, actors, command, by_state, is_sampled)
 
     # The size limit
@@ -331,7 +331,7 @@ class CoroutineExecutor(StandAloneExecutor):
                     f"the state cannot be copied while {self.machine.scheduler.name(blocker)} waits; await the steps"
                 )
             )
-        if not (info.is_declared or any(name in self.findings for name in info.names)):
+        if not (info.is_declared or info.flagged_in_a_row or any(name in self.findings for name in info.names)):
             return None
         what = "was rolled back, except for its use of files or the network" if has_run else "was not executed"
         return refusal(
@@ -353,7 +353,7 @@ class CoroutineExecutor(StandAloneExecutor):
     def logs_state(self, info: MethodInfo, moment: Moment, by_state: bool) -> bool:
         if self.machine.scheduler is None:
             return by_state
-        if by_state:  # a write to an open file is noticed only after the command, so any of its steps may have made it
+        if by_state:  # only the command's first effect is recorded, so any of its steps may have had one
             for task in filter(self.machine.has_just_run, self.machine.scheduler.loop.tasks.values()):
                 self.machine.scheduler.table.restarts.mark_acted(task.number)
         if info.method == TICK and by_state and not self._execution.has_dropped_inputs:

@@ -10,13 +10,17 @@ Rules:
         stops serving the actor until the leader has logged its state. If the leader itself disagrees, calls fail.
     E5  For a method that cannot be replayed, the outcome carries the resulting state, and followers do not run it.
     E6  A batch of the first stored format has no key. It is replayed with the real clock, and is not verified.
+    E7  The leader watches each call. One that reaches anything but what is known to repeat is *flagged*: its outcome
+        carries the state, as in E5. The method's other calls are still replayed.
+    E8  A call that changes a variable outside the instance is rolled back, because no snapshot has that variable.
 
 What users can rely on as a result:
     G1  After a failover, rollback or restore, each acknowledged write is accounted for: its replay matches its outcome,
         a later digest of the state matches, or a logged state replaces it. Otherwise the actor raises `StateDiverged`.
     G2  A difference that no write has revealed may go unnoticed until a digest finds it, unless ``verify=True``.
-        Digests and trials only decide how soon that is. No measured duration selects them.
-    G3  A method that is found to have an effect, or to be unfit for replay, is replicated by state at any size.
+        Digests and trials only decide how soon that is. No measured duration selects them, and each write to a tiny
+        state has a digest.
+    G3  A flagged call, and each call of a method that is found to be unfit for replay, runs once at any size.
     G4  If an unchecked call leaves a state that cannot be pickled, a later call can repair it. Until then, snapshots
         hold an earlier state with the commands since, other writes are refused, and timers wait.
 
@@ -61,6 +65,7 @@ from rayrdma.replication.coroutines.planner import Planner
 from rayrdma.replication.executor.auditor import NO_FINDINGS, Auditor, Host, StateDiverged
 from rayrdma.replication.executor.commands import (
     COSTLY_CHECK_BYTES,
+    NOT_EXECUTED,
     Actors,
     Attempt,
     MethodInfo,
@@ -68,12 +73,10 @@ from rayrdma.replication.executor.commands import (
     describe_copying,
     refusal,
     refusal_after_io,
-    watch_class,
 )
 from rayrdma.replication.executor.savepoint import Savepoint
 from rayrdma.replication.executor.trial import TRIAL_DIFFERS
 from rayrdma.replication.serde.calls import NO_ARGUMENTS, error_in, pack, pack_exception
-from rayrdma.replication.serde.refusals import warn_safely
 from rayrdma.replication.serde.sets import has_own_set
 from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES
 from rayrdma.replication.state_machine.execution import THREAD_REMEDY, StrayThreads
@@ -108,6 +111,7 @@ class Executor(Auditor):
         super().__init__(machine, max_sessions, memories, cache_bytes, eviction_slots, host)
         self.copied_bytes: dict[str, int] = {}
         self._limit = UNLIMITED_BYTES
+        self._watch = host.new_watch and host.new_watch(self._execution)
         self._logs_large_states: set[str] = set()  # method names, without an actor id
         self._replacements: dict[int, Replaced] = {}  # by position in that batch
         self._needs_state = False  # whether the running command did something that only the leader can know
@@ -123,10 +127,6 @@ class Executor(Auditor):
         self, info: MethodInfo, actors: Actors, command: Call, by_state: bool, is_sampled: bool
     ) -> Savepoint[Any] | None:
         """Return a savepoint if this call is sampled, is replicated by state, or may exceed a size limit."""
-
-    @abstractmethod
-    def class_of(self, actor: str) -> type:
-        """Return the class of an actor whose call has been admitted."""
 
     @abstractmethod
     def is_uncopyable(self, actors: Actors) -> bool:
@@ -239,8 +239,9 @@ class Executor(Auditor):
         return result
 
     def _with_inputs(self, outcome: Outcome | None, moment: Moment) -> Outcome | None:
-        """Return the outcome to log for a command that has called blocking steps (S2)."""
-        self.ends_batch = True  # a failover during the next command must not repeat these steps too
+        """Return the outcome to log for a command that has inputs (S2)."""
+        if self._execution.has_called_steps:  # a failover during the next command must not repeat these steps too
+            self.ends_batch = True
         if outcome is None or outcome.new_state:  # nobody replays the command
             return outcome
         self.size += weight_of(moment.inputs)
@@ -260,13 +261,10 @@ class Executor(Auditor):
             self._run_users_repair(actors, command)
             return self._accept_state(actors)
         attempt = self._begin(call, command)
-        must_check = attempt.by_state or info.method in self._host.checked_methods
+        must_check = attempt.expects_state or info.method in self._host.checked_methods
         savepoint = self.savepoint(info, actors, command, must_check, attempt.is_sampled)
-        if attempt.is_due and savepoint is None and info.is_user_code and info.method != TRANSACTION:
-            self._run_and_watch_class(attempt)
-        else:
-            self._run(attempt, is_checked=savepoint is not None)
-        if savepoint is not None or self._execution.has_started_thread:
+        self._run(attempt)
+        if savepoint is not None or attempt.outside_change or self._execution.has_started_thread:
             self._check(attempt, savepoint)
         if savepoint is not None and attempt.is_sampled:
             self._try(attempt, savepoint)
@@ -283,13 +281,15 @@ class Executor(Auditor):
         is_declared = self.admit(call, command)
         wants_state = is_declared or ((bool(self.findings) or self.may_verify) and self._is_by_state(info, actors))
         by_state = wants_state and self.may_log_state(info)
+        if info.flagged_in_a_row and not wants_state:  # a refusal is better before the effect than after it
+            self.may_log_state(info)
         info.count_call()
         attempt = Attempt(info, actors, command, by_state)
         if attempt.is_due and info.method != TRANSACTION:  # a transaction is checked when it commits
             # Below 1 MB, the audit that follows any call finds out whether a costly state has become cheap again.
             may_be_cheap = info.calls == 1 or actors[0] not in self._costly or self._was_large(actors[0])
             # A call by state is pickled anyway.
-            is_required = by_state or info.was_rolled_back
+            is_required = attempt.expects_state or info.was_rolled_back
             attempt.is_sampled = is_required or (may_be_cheap and self._measure_is_cheap(actors[0]))
             if self._makes_costly_trial(attempt):
                 if attempt.is_sampled:  # the call may make the state costly, and empty the set
@@ -302,29 +302,20 @@ class Executor(Auditor):
         """Return whether a call's trial cannot be left to followers: there are none, or its result must be verified."""
         return attempt.may_be_tried and (not self._host.has_trying_followers or self.must_verify(attempt.actors))
 
-    def _run_and_watch_class(self, attempt: Attempt) -> None:
-        """Execute a call that is due but has no savepoint, and warn if it changes a global or a class attribute."""
-        check_class = watch_class(self.class_of(attempt.actors[0]), attempt.info, can_roll_back=False)
-        self._run(attempt, is_checked=False)
-        try:
-            check_class()
-        except UsageError as error:
-            attempt.info.changes_globals = True
-            warn_safely(str(error))
-
-    def _run(self, attempt: Attempt, is_checked: bool) -> None:
+    def _run(self, attempt: Attempt) -> None:
         """Execute a call, and record what it has done."""
         execution = self._execution
         execution.effect = "is replicated by state" if attempt.by_state else ""
         execution.clock_ns = 0
         execution.other_results = []
         self._needs_state = False
-        # This costs the same at any size, so it keeps to the schedule even if the samples do not.
-        is_watched = (is_checked or attempt.is_due) and attempt.info.is_user_code
-        has_written = self._host.watch_writes() if is_watched else None
-        attempt.result = self.run(attempt.command)
-        if has_written is not None and has_written() and not execution.effect:
-            execution.effect = "writes to a file"
+        watch = execution.watch = self._watch if attempt.info.is_user_code else None
+        try:
+            attempt.result = self.run(attempt.command)
+        finally:
+            execution.watch = None
+            if watch is not None:
+                attempt.outside_change = watch.undo_changes()
         if self._step_down_error is not None:
             raise self._step_down_error
         if execution.unreproduced and (error := self._abandon_rollback()):
@@ -343,12 +334,23 @@ class Executor(Auditor):
         try:
             if self._execution.threads:
                 self._check_threads(attempt.info, attempt.actors, savepoint)
+            if attempt.outside_change:
+                self._refuse_outside_change(attempt, savepoint)
             if savepoint is not None:
                 savepoint.check(attempt.result)
         except Replaced as replacement:
             if has_done_io and replacement.error is not None:  # the caller must know that a retry repeats it
                 raise refusal_after_io(replacement.error) from None
             raise
+
+    def _refuse_outside_change(self, attempt: Attempt, savepoint: Savepoint[Any] | None) -> None:
+        if savepoint is not None:
+            savepoint.roll_back()
+        elif attempt.info.method != TRANSACTION:  # that has raised before its commit, and so was rolled back
+            self._host.restart_to_check(attempt.info.method)
+            raise AssertionError("E8: a checked method has a savepoint")
+        label = self.call_label(attempt.info, attempt.actors)
+        raise refusal(UsageError(f"{label} {NOT_EXECUTED}, because it changes {attempt.outside_change}"))
 
     def _try(self, attempt: Attempt, savepoint: Savepoint[Any]) -> None:
         """Repeat a sampled call on a copy, unless that would repeat an effect, or the call has made it costly."""
@@ -379,8 +381,10 @@ class Executor(Auditor):
         participants = self.take_participants()
         findings = NO_FINDINGS
         is_unfit = bool(attempt.effect and not attempt.by_state and info.names)
+        info.flagged_in_a_row = info.flagged_in_a_row + 1 if is_unfit else 0
         if is_unfit:
-            findings = self._record_findings([Finding(name, attempt.effect) for name in info.names])
+            is_seen = attempt.effect != TRIAL_DIFFERS
+            findings = self._record_findings([Finding(name, attempt.effect, is_seen) for name in info.names])
         # S3. Dropped inputs are no finding, because the next call may get less.
         by_state = attempt.by_state or is_unfit or attempt.has_dropped_inputs
         if by_state or self.findings:
@@ -429,7 +433,7 @@ class Executor(Auditor):
                 raise Replaced(REFUSE, pack((result,)))
 
     def _has_done_io(self) -> bool:
-        return bool(self._execution.effect) or self._execution.cursor is not None
+        return bool(self._execution.effect) or self._execution.has_called_steps
 
     def _check_threads(self, info: MethodInfo, actors: Actors, savepoint: Savepoint[Any] | None) -> None:
         execution = self._execution

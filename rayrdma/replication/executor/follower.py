@@ -76,6 +76,7 @@ class Follower(Sessions, ABC):
     Attributes:
         verifier: what this replica has not reproduced.
         findings: why each method that is unfit for replay is so, by the method's name.
+        flagged: what the first call of each method that the leader has flagged did. Snapshots omit this.
         trials: None, unless this replica makes the trials that a leader leaves to its followers.
         unchecked_errors: by call name, the first error of each method that raised in a batch without outcomes.
     """
@@ -90,6 +91,7 @@ class Follower(Sessions, ABC):
         self.verifier = Verifier()
         self._expired_sessions = ExpiredSessions()
         self.findings: dict[str, str] = {}
+        self.flagged: dict[str, str] = {}
         self.trials: FollowerTrials | None = None
         self.unchecked_errors: dict[str, str] = {}
         self._execution: Execution = machine.execution
@@ -362,13 +364,16 @@ class Follower(Sessions, ABC):
         self._unchecked.difference_update(actors)
 
     def _add_findings(self, findings: Sequence[Finding]) -> None:
-        self.findings |= {finding.method: finding.reason for finding in findings}
-        while len(self.findings) > MAX_FINDINGS:
-            del self.findings[next(iter(self.findings))]
+        for finding in findings:
+            table = self.flagged if finding.is_per_call else self.findings
+            table[finding.method] = finding.reason
+            if len(table) > MAX_FINDINGS:
+                del table[next(iter(table))]
 
     def forget_findings(self, prefix: str) -> None:
         """Forget the findings about the methods whose names have this prefix, because their class was upgraded."""
         self.findings = {name: why for name, why in self.findings.items() if not name.startswith(prefix)}
+        self.flagged = {name: why for name, why in self.flagged.items() if not name.startswith(prefix)}
         if self.trials is not None:
             self.trials.forget(lambda name: name.startswith(prefix))
 

@@ -147,7 +147,7 @@ class MemberChecks:
         # With calls in ``since``, the state cannot be pickled. Only a call that repairs it passes its check.
         if is_suspect or by_state or full or record.since or self._may_exceed_limit(info, command, record, size, cost):
             self.checked = CheckedMember(self, pool, member, full, limit)
-            return Savepoint(self.checked, info, (info.method, *command[1:]), by_state, watches_class=is_suspect)
+            return Savepoint(self.checked, info, (info.method, *command[1:]), by_state)
         member.unsaved_bytes += info.bytes_per_call
         return None
 

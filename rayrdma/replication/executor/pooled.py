@@ -204,11 +204,6 @@ class PoolExecutor(Executor):
     def is_uncopyable(self, actors: Actors) -> bool:
         return any(record.since for record in self._records(actors))
 
-    def class_of(self, actor: str) -> type:
-        member = self._pool.load_member(actor)
-        assert member is not None
-        return member.use_modules()
-
     def is_user_actor(self, actor: str) -> bool | None:
         record = self._pool.records.get(actor)
         return None if record is None else not self._pool.classes[record.key].ready_made
@@ -258,7 +253,8 @@ class PoolExecutor(Executor):
         return self._pool.pickling(member, LOAD_MEMBER_TIMEOUT_S)
 
     def measured_size(self, actor: str) -> int:
-        return sum(record.size for record in self._records((actor,)))
+        record = self._pool.records.get(actor)
+        return 0 if record is None else record.size
 
     def is_cheap(self, actor: str) -> bool:
         member = self._pool.loaded.get(actor)
@@ -462,9 +458,12 @@ class PoolExecutor(Executor):
         self._needs_state = needed_state or is_unfit or _is_declared(member, method)
 
     def before_commit(self, member: Member, state: bytes) -> None:
-        """Raise an error that aborts the transaction if it has made a member too large."""
+        """Raise an error that aborts the transaction if it has made a member too large, or has changed a global."""
         if self._outcomes is None:
             return
+        if (watch := self._execution.watch) is not None and (change := watch.undo_changes()):
+            self._needs_state = True  # a replay would change it too
+            raise UsageError(f"the transaction was rolled back, because it changes {change}")
         record = member.record
         size = len(state) + len(member.record.mail)
         error = StateTooLarge(size, record.state_bytes) if size > record.state_bytes else self._full_error(b"")

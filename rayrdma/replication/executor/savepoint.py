@@ -13,7 +13,6 @@ from rayrdma.replication.executor.commands import (
     not_executed,
     refusal,
     still_uncopyable,
-    watch_class,
 )
 from rayrdma.replication.serde.calls import error_in, pack, raised_in
 from rayrdma.replication.serde.refusals import watch_losses
@@ -60,14 +59,11 @@ class Savepoint(Generic[S]):
 
     Args:
         by_state: whether the state after the command is likely to be logged.
-        watches_class: whether to look for changes of globals and class attributes too.
     Raises:
         Replaced: the command must not run, because the actor cannot be pickled.
     """
 
-    def __init__(
-        self, subject: Subject[S], info: MethodInfo, command: Call, by_state: bool, watches_class: bool
-    ) -> None:
+    def __init__(self, subject: Subject[S], info: MethodInfo, command: Call, by_state: bool) -> None:
         self._subject = subject
         self._info = info
         self._command = command
@@ -81,7 +77,6 @@ class Savepoint(Generic[S]):
         if self._before.error and (info.method in LOOP_COMMANDS or info.method.startswith(OUTBOX_PREFIX)):
             raise refusal(still_uncopyable(self._class, info.method, self._before.error))
         self._check_losses = watch_losses()  # after the save, which has reported those that the state already has
-        self._check_class = watch_class(self._class, info, can_roll_back=True) if watches_class else None
 
     def check(self, result: bytes) -> None:
         """If the command that has just run must not be logged, roll it back and raise `Replaced`."""
@@ -97,8 +92,6 @@ class Savepoint(Generic[S]):
         if raised_in(result, MemoryError):  # the call might succeed on a follower with more memory
             raise Replaced(REFUSE, pack((result,)), MemoryError(error_in(result)))
         try:
-            if self._check_class is not None:
-                self._check_class()
             try:
                 return self._subject.check_state(self._command, self._before, self._by_state)
             finally:  # a call that is refused for another reason must not make its loss count as known

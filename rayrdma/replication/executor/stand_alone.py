@@ -159,9 +159,6 @@ class StandAloneExecutor(Executor):
     def is_uncopyable(self, actors: Actors) -> bool:
         return self.machine.is_uncopyable
 
-    def class_of(self, actor: str) -> type:
-        return self.actor_class()
-
     def adopt_size(self, mark: tuple[int, int], size: int) -> None:
         self.record_earlier_size(mark, size)
 
@@ -414,7 +411,7 @@ class StandAloneExecutor(Executor):
         cost = max(self.size, self._cost)
         is_suspect = is_sampled or check_policy.may_multiply(info, self.size, cost)
         if is_suspect or by_state or self.machine.is_uncopyable or self._may_exceed_limit(info, command, cost):
-            return Savepoint(self, info, command, by_state, watches_class=is_suspect)
+            return Savepoint(self, info, command, by_state)
         return None
 
     def _may_exceed_limit(self, info: MethodInfo, command: Call, cost: int) -> bool:

@@ -22,7 +22,7 @@ TABLE_GROWTH_FACTOR = 8
 """By what factor the hash table of a copy's set is enlarged, which changes the order of its elements."""
 TRIAL_DIFFERS = (
     "leaves a different state when it is repeated on a copy, or calls steps differently, so it depends on the order "
-    "of a set, on its process (as perf_counter does), or on a global that should be in self"
+    "of a set, on an object's address, or on a cache that should be in self"
 )
 
 

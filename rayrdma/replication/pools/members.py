@@ -11,6 +11,7 @@ from __future__ import annotations
 import pickle
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from itertools import accumulate
 from typing import Any, Protocol, TypeAlias
 
@@ -30,7 +31,7 @@ from rayrdma.replication.state_machine.earlier_code import ShippedVersions
 from rayrdma.replication.state_machine.execution import Execution
 from rayrdma.replication.state_machine.identity import identity_of
 from rayrdma.replication.state_machine.outbox import Outbox
-from rayrdma.replication.state_machine.outbox_records import Outgoing
+from rayrdma.replication.state_machine.outbox_records import Message, Outgoing, Receipt
 from rayrdma.replication.state_machine.unit import MIN_HISTORY_BYTES, ExecutionUnit, PastCall
 
 POOLED_REF_MODULE = b"rayrdma.actors.replicated.caller.refs.pooled_ref"
@@ -203,6 +204,13 @@ class Member(ExecutionUnit):
         elif moment is not READ_MOMENT:
             self.remember(method, arguments, result)
         return result
+
+    def _execute_message(self, message: Message, moment: Moment, is_own: bool) -> Receipt:
+        # If this message is rolled back, that must not repeat the effect of an earlier one in the same command.
+        if self.execution.effect and self.history.commands and self.rolls_back and not self.execution.is_replay:
+            with suppress(UsageError):  # the command's check reports a state that cannot be pickled
+                self.set_checkpoint(self.pickled())
+        return super()._execute_message(message, moment, is_own)
 
     def run(self, method: str, arguments: bytes, moment: Moment) -> bytes:
         """Call a method in a transaction. Exceptions propagate, and its messages are not posted yet."""

@@ -127,6 +127,7 @@ class ActorMachine:
         can_roll_back: whether a method that raises may be undone, together with ``outgoing``.
         is_uncopyable: whether the latest attempt to pickle the state has failed.
         fork: lets a subclass copy the state in the background; None if this process never forks.
+        on_return: called once, when the running method has ended; usually None.
     Raises:
         UsageError: part of ``value`` cannot be copied to other replicas. The message names the attribute.
     """
@@ -144,6 +145,7 @@ class ActorMachine:
     waits: Any = None
     _addresses = ITSELF, ITSELF  # those of the latest `Receive`
     fork: Fork | None = None
+    on_return: Callable[[], object] | None = None
     _tried: tuple[bytes, Any] | None = None  # large packed arguments, and the value that `try_arguments` has loaded
 
     def __init__(
@@ -384,12 +386,21 @@ class ActorMachine:
                 return result
             if kwargs and CALL_ID in kwargs:
                 raise UsageError(f"call_id needs an async method; make {type(value).__name__}.{method} async def")
-            returned = (self._methods.get(method) or self._bind_method(method))(*args, **kwargs)
+            returned = self.run_user_code(self._methods.get(method) or self._bind_method(method), args, kwargs)
             if type(returned) in MSGPACK_TYPES:  # such a result has no references to look for
                 return dump(returned, "the result", True, None, self.execution.new_blob)
             return self.pack_result(returned)
         finally:
             decimals.leave(outer_context, value, self.moment is not READ_MOMENT)
+            if self.on_return is not None:
+                vars(self).pop("on_return")()
+
+    def run_user_code(self, function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
+        """Call a method, a step of a task or a callback. The leader watches its first execution (rule E7)."""
+        execution = self.execution
+        if execution.watch is None or execution.is_replay:  # a rollback replays calls of the past
+            return function(*args, **kwargs)
+        return execution.watch.run(type(self.value), function, args, kwargs)
 
     def pack_result(self, value: Any) -> bytes:
         """Return the response to an ordinary method that has returned a value."""

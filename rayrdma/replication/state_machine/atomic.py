@@ -125,7 +125,8 @@ class AtomicMachine(ExecutionUnit):
         except BaseException:
             self.roll_back()
             raise
-        if self.execution.has_dropped_inputs:  # the command's next message may be rolled back
+        # The command's next message may be rolled back, which must not replay this one.
+        if self.execution.has_dropped_inputs or (self.execution.effect and not self.execution.is_replay):
             self.forget_calls()
         if self.checkpoint:  # an upgrade has dropped the history, and is never replayed
             self.remember(method, arguments, result)

@@ -79,6 +79,16 @@ class Launcher(Protocol):
         """Drop what is kept for a stand-alone actor's call, which a blocking wait has settled."""
 
 
+class Watch(Protocol):
+    """Sets `Execution.effect` if the user's code reaches something unknown (rule E7), and enforces rule E8."""
+
+    def run(self, cls: type, function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
+        """Call a function on behalf of an actor's class, and watch it."""
+
+    def undo_changes(self) -> str:
+        """Undo what the command has changed outside the instance. Return the first change with its remedy, if any."""
+
+
 class Execution:
     """The record of the call that a state machine is executing. All members of a pool share one.
 
@@ -93,7 +103,7 @@ class Execution:
             neither read the clock nor slept. The next command starts no earlier.
         logged_clock_ns: in a replay, how far the leader's execution of the command got; 0 if that is unknown.
         sources: the random generators of the running call. They are created on first use, and reset for each call.
-        cursor: the command's position in its inputs; None until it calls a blocking step.
+        cursor: the command's position in its inputs; None until it has one.
         read_answers: the answers of the steps that a read shares with its dry runs; None if it has no dry run.
         other_results: the packed results that the command has produced for others than its caller: those of suspended
             calls that it has finished, and of messages with ``then``.
@@ -107,6 +117,7 @@ class Execution:
         threads: those that methods have started, and that may still run.
         has_started_thread: whether one has started since the leader last looked at them.
         launcher: starts the calls to Ray; None if this process runs no replica.
+        watch: None, unless the leader is executing a user's command.
     """
 
     __slots__ = (
@@ -130,6 +141,7 @@ class Execution:
         "sources",
         "threads",
         "unreproduced",
+        "watch",
     )
 
     def __init__(self) -> None:
@@ -153,6 +165,12 @@ class Execution:
         self.threads: list[Any] = []
         self.has_started_thread = False
         self.launcher: Launcher | None = None
+        self.watch: Watch | None = None
+
+    @property
+    def has_called_steps(self) -> bool:
+        """Whether the leader's command has called a blocking step."""
+        return self.cursor is not None and self.cursor.has_steps
 
     @property
     def has_dropped_inputs(self) -> bool:

@@ -1,4 +1,7 @@
-"""Records the answers of a command's blocking steps, and gives them to its replays (rules S2 and S3 in ``steps``)."""
+"""Records a command's inputs, and gives them to its replays (rules S2 and S3 in ``steps``).
+
+An input is the answer of a blocking step, or a *reading* of something in the process, such as its id.
+"""
 
 from __future__ import annotations
 
@@ -22,9 +25,11 @@ class InputCursor:
     Attributes:
         difference: the first way in which a replay has departed from the inputs, as a verb phrase; empty if it has not.
         weight: that of the answers which the first execution has got, in bytes.
+        has_steps: whether the first execution has called a step, and has not only taken readings.
     """
 
     def __init__(self) -> None:
+        self.has_steps = False
         self.difference = ""
         self.weight = 0
         self._taken: dict[str, int] = {}
@@ -36,9 +41,24 @@ class InputCursor:
 
     def record(self, moment: Moment, entry: StepInput) -> None:
         """Add the answer of a step that has just run."""
+        self.has_steps = True
+        self._add(moment, call_key(moment), entry)
+
+    def record_reading(self, moment: Moment, name: str, value: bytes) -> None:
+        """Add a reading. Those of each name have a sequence of their own."""
+        self._add(moment, f"{call_key(moment)} {name}", StepInput("", 0, value))
+
+    def _add(self, moment: Moment, key: str, entry: StepInput) -> None:
         self.weight += INPUT_OVERHEAD_BYTES + len(entry.answer)
         if not self.has_dropped:
-            moment.inputs.setdefault(call_key(moment), []).append(entry)
+            moment.inputs.setdefault(key, []).append(entry)
+
+    def take_reading(self, moment: Moment, name: str) -> bytes:
+        """Return the next reading for a replay, or empty bytes. Replicas with other caches take other numbers."""
+        key = f"{call_key(moment)} {name}"
+        entries, position = moment.inputs.get(key, []), self._taken.get(key, 0)
+        self._taken[key] = position + 1
+        return entries[position].answer if position < len(entries) else b""
 
     def take(self, moment: Moment, step: str, checksum: int) -> bytes:
         """Return the next answer for a replay. Raise `InputMissing` if there is none for this step."""
@@ -58,7 +78,7 @@ class InputCursor:
         """Return the first of these inputs that a replay has not taken, as a difference; empty if there is none."""
         for key, entries in inputs.items():
             position = self._taken.get(key, 0)
-            if position < len(entries):
+            if position < len(entries) and entries[position].step:  # a reading names no step
                 return f"omits the step {entries[position].step}, which it called originally"
         return ""
 
@@ -71,7 +91,7 @@ def call_key(moment: Moment) -> str:
 def inputs_of_call(moment: Moment) -> StepInputs:
     """Return the inputs of one call, without those of the other messages of its command."""
     key = call_key(moment)
-    return {key: moment.inputs[key]} if key in moment.inputs else {}
+    return {each: entries for each, entries in moment.inputs.items() if each.partition(" ")[0] == key}
 
 
 def weight_of(inputs: StepInputs) -> int:

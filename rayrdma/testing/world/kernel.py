@@ -14,7 +14,9 @@ import zlib
 from asyncio import _get_running_loop, _set_running_loop
 from collections.abc import Callable, Sequence
 from itertools import count
+from sys import getprofile, setprofile
 from threading import get_ident
+from types import MethodType
 from typing import Any, Protocol
 
 from greenlet import GreenletExit, getcurrent, greenlet
@@ -376,14 +378,20 @@ class Kernel:
         if get_ident() != self.real_thread:
             raise UsageError(FOREIGN_THREAD)
         fiber, loop = self.current, _get_running_loop()  # asyncio keeps the running loop per real thread
-        if loop is None:
+        # So does Python with the hook that watches a method. That of cProfile is no method, and stays.
+        hook = getprofile() if type(getprofile()) is MethodType else None
+        if loop is None and hook is None:
             self._hub.switch()
         else:
             _set_running_loop(None)
+            if hook is not None:
+                setprofile(None)
             try:
                 self._hub.switch()
             finally:
                 _set_running_loop(loop)
+                if hook is not None:
+                    setprofile(hook)
         if fiber.interruption is not None:
             error, fiber.interruption = fiber.interruption, None
             raise error

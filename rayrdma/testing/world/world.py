@@ -15,7 +15,6 @@ import ray
 from rayrdma.actors.replicated.common import scheduler
 from rayrdma.actors.replicated.determinism.install import install, installed
 from rayrdma.actors.replicated.determinism.torch_generator import dedicate_process, shares_generator
-from rayrdma.actors.replicated.determinism.written_bytes import start_measuring
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.invariants import InvariantBroken
 from rayrdma.testing.world import clock, signals, threads
@@ -108,7 +107,6 @@ class World:
             for lasting in install, dedicate_process:  # these would change the test's own process for good
                 linker.substitute(lasting, lambda: None)
             linker.substitute(shares_generator, lambda: False)
-            linker.substitute(start_measuring, lambda: bool)  # all simulated threads share the kernel's counters
             for part in (self.host, self.disk, Modules(kernel), self.network, self.ray):
                 part.install(linker)
             linker.link(self._modules)

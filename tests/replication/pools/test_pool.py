@@ -261,7 +261,7 @@ def test_a_suspect_is_moved_in_place_of_its_call_which_nobody_runs(led):
     RAN.clear()
     answers = led.decide(*(led.command(f"put@{origin}", 1) for origin in (a, b, a)))
     tickets = [ticket(unpack, answer) for answer in answers[::2]]
-    assert (tickets, RAN["put"], led.ask(LOCATE_MEMBER, a)) == ([1, 2], 1, ""), "only b's call runs"
+    assert (tickets, RAN["put"], led.ask(LOCATE_MEMBER, a)) == ([1, 2], 2, ""), "only b's call runs, and its trial"
     assert led.follower().machine.records[a].leaves == "put has ended its process"
     assert led.ask(FINISH_MOVE, a, b"home")
     assert (led.ask(LOCATE_MEMBER, a), ticket(led.call, a, "put", 1)) == (b"home", 3)

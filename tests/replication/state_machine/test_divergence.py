@@ -30,7 +30,7 @@ def test_a_method_that_reads_a_real_clock_is_named_by_its_trial():
         leader.ask(*call)
     assert warnings == [
         "Account.clock leaves a different state when it is repeated on a copy, or calls steps differently, so it "
-        "depends on the order of a set, on its process (as perf_counter does), or on a global that should be in self; "
+        "depends on the order of a set, on an object's address, or on a cache that should be in self; "
         "from now on only the leader runs it, and each call copies the state; move that work into a function with "
         "@rayrdma.step"
     ]
@@ -55,6 +55,7 @@ def test_an_audit_names_every_method_since_the_last_digest():
     leader = LedActor(Account)
     leader.sessions.savepoint = lambda *call: None
     leader.ask("draw")
+    leader.sessions._is_tiny = lambda *_: False
     leader.sessions._budget.available_ns = leader.sessions._budget.spare_ns = float("inf")
     for call in ("put", 1), ("clock",):
         leader.ask(*call)
@@ -76,7 +77,7 @@ class Tally:
 @pytest.mark.sampled
 @pytest.mark.parametrize("per_second", [5, 100, 200])
 def test_a_steady_caller_causes_few_digests_per_second(per_second):
-    leader = LedActor(Tally, host=Host(is_unlimited=True))
+    leader = LedActor(lambda: Tally(200), host=Host(is_unlimited=True))
     for _ in range(2000):
         leader.time += 10**9 // per_second
         leader.ask("add", 1)

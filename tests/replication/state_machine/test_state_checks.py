@@ -9,8 +9,10 @@ from typing import Any, ClassVar
 
 import pytest
 
+from rayrdma.actors.replicated.watch.hook import ProfileHook
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import REFUSE
+from rayrdma.replication.executor.auditor import Host
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from tests.replication.pool_members import LedActor
 from tests.replication.state_machine.test_actor_machine import Account, call
@@ -123,22 +125,18 @@ class Inventory:
         self._cache.append("apple")
 
 
-@pytest.mark.parametrize(("name", "method", "args"), [("stock", "add", ("stock",)), ("total", "count", ())])
+@pytest.mark.parametrize(
+    ("name", "method", "args"), [("stock", "add", ("stock",)), ("_stock", "add", ("_stock",)), ("total", "count", ())]
+)
 def test_a_method_that_changes_the_class_is_refused(name: str, method: str, args: tuple[str, ...]) -> None:
-    leader = LedActor(Inventory)
+    leader = LedActor(Inventory, host=Host(new_watch=ProfileHook))
     for _ in range(2):
-        with pytest.raises(UsageError, match=rf"^Inventory.{method} was not .* Inventory.{name} is a class attribute"):
+        with pytest.raises(UsageError, match=rf"^Inventory.{method} was not .* it changes Inventory.{name}, which"):
             leader.ask(method, *args)
         assert leader.log[-1].requests[0].method == REFUSE
         assert not getattr(Inventory, name)
     leader.ask("own")
     assert leader.machine.value.total == 1
-
-
-def test_what_may_be_a_cache_of_the_class_is_named() -> None:
-    with pytest.warns(UserWarning, match=r"^Inventory._stock is a class attribute, which is not replicated; "):
-        LedActor(Inventory).ask("add", "_stock")
-    LedActor(Inventory).ask("add", "_stock")  # warnings are errors here, but one must not stop the replica
 
 
 def test_functions_without_a_name_may_be_in_the_state() -> None:

@@ -40,6 +40,9 @@ class Host(Protocol):
     def mark_beginning(self, task: Task) -> Any:
         """Record that a task starts now, and return the value for its `Task.began`."""
 
+    def run_user_code(self, function: Callable[..., Any], *args: Any) -> Any:
+        """Call a step of a coroutine, or a callback."""
+
     def before_step(self) -> None:
         """Record that a task's coroutine is about to run."""
 
@@ -174,8 +177,13 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
             if not ready:
                 return True
             for _ in range(len(ready)):
-                if not (handle := ready.popleft()).cancelled():
+                handle: Any = ready.popleft()
+                if handle.cancelled():
+                    continue
+                if type(getattr(handle._callback, "__self__", None)) is Task:  # it reports its own step
                     handle._run()
+                else:
+                    self.host.run_user_code(handle._run)
                 if self._interruption is not None:
                     raise self._interruption
         return not ready

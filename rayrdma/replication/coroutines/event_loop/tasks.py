@@ -226,8 +226,8 @@ class _Driver(Coroutine[Any, Any, Any]):
             if state.coroutine is None:
                 if error is not None or state.origin is None:
                     raise error or asyncio.CancelledError
-                state.coroutine = state.origin.start()
-            awaited = state.coroutine.send(None) if error is None else state.coroutine.throw(error)
+                state.coroutine = loop.host.run_user_code(state.origin.start)
+            awaited = loop.host.run_user_code(state.coroutine.send if error is None else state.coroutine.throw, error)
         except BaseException as outcome:
             loop.host.after_step(self._task)
             return self._end(outcome)
@@ -296,7 +296,3 @@ def discard_coroutine(coroutine: Any) -> None:
         with suppress(Discarded, Exception, asyncio.CancelledError, BaseExceptionGroup):
             coroutine.throw(Discarded())
     close_coroutine(coroutine)
-
-
-STEP_CODE = _Driver._step.__code__
-"""The code of the frame that calls a task's coroutine."""

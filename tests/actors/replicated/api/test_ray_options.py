@@ -158,7 +158,7 @@ def test_a_decorated_class_stands_for_the_plain_one(simulated_cluster):
 
     assert (Quota.__name__, issubclass(Larger.__wrapped__, Quota)) == ("Quota", True)
     assert Larger.remote().is_quota() == (True, "mine")
-    with pytest.raises(UsageError, match=r"Quota.used is a class attribute"):
+    with pytest.raises(UsageError, match=r"it changes Quota.used, which is not replicated"):
         Quota.remote().spend()
 
 

@@ -150,6 +150,6 @@ def test_a_constructor_may_silence_numpy():
         assert construct(Configuring, (lambda: np.seterr(all="ignore"),), {})
 
 
-def test_a_method_that_changes_another_setting_gets_a_warning():
-    with np.errstate(), SimulatedCluster(), pytest.warns(UserWarning, match="changes NumPy's error mode"):
+def test_a_method_that_changes_another_setting_is_refused():
+    with np.errstate(), SimulatedCluster(), pytest.raises(rayrdma.UsageError, match="changes NumPy's error mode"):
         rayrdma.replicated(Configuring).remote(int).raise_on_division()

@@ -42,7 +42,7 @@ class Table:
         self.free = {*range(100)}
 
     def take(self, really=True):
-        self.kept.append(self.free.pop() if really else None)
+        self.kept.append(next(map(set.pop, [self.free])) if really else None)  # the hook sees no call from map
 
     def count(self):
         self.kept.append(len(self.rows))
@@ -312,11 +312,11 @@ def test_a_call_that_was_refused_as_too_large_is_refused_again(options):
                 actor.inflate()
 
 
-def test_a_change_of_a_class_attribute_is_reported_although_it_cannot_be_refused():
+def test_a_change_of_a_class_attribute_is_refused_although_the_call_has_no_savepoint():
     with SimulatedCluster(storage=False) as cluster:
         actor = filled(cluster, {})
-        with pytest.warns(UserWarning, match=r"Table\.shared is a class attribute"):
-            assert [actor.share(), actor.share()] == [1, 2]  # an acknowledged call is not undone in part
+        with pytest.raises(UsageError, match=r"Table\.share was not executed, because it changes Table\.shared"):
+            actor.share()
 
 
 @each_kind

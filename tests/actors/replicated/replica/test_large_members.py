@@ -160,7 +160,7 @@ def test_not_even_the_first_call_of_a_method_pickles_in_the_foreground(world, at
 
 @pytest.mark.slow
 @pytest.mark.parametrize("failure", [None, "no fork", "failed child"])
-@pytest.mark.parametrize(("method", "cause"), [("keep_generator", "letters"), ("count_instance", "class attribute")])
+@pytest.mark.parametrize(("method", "cause"), [("keep_generator", "letters"), ("count_instance", "not replicated")])
 def test_a_first_call_that_fails_its_check_is_rolled_back(world, method, cause, failure):
     scene = Scene(world, failure, CHEAP_BYTES)
     scene.add(3)

@@ -6,7 +6,6 @@ import sys
 import threading
 import time
 import uuid
-import warnings
 from functools import cached_property, partial
 from itertools import count
 from types import SimpleNamespace
@@ -416,13 +415,9 @@ def test_an_override_is_declared_if_it_calls_the_declared_method():
 
 @pytest.mark.sampled
 @POOLS
-def test_a_global_counter_causes_a_warning_and_gets_no_trial(cluster, pool):
-    notes = create(pool)
-    with pytest.warns(UserWarning, match="changes the global IDS, which is not replicated; keep the value in self"):
-        assert [notes.next_id() for _ in range(3)] == [1, 2, 3]
-    with warnings.catch_warnings(action="ignore"):
-        cluster.kill_leader(notes)
-        assert notes.next_id() == 4
+def test_a_global_counter_is_refused(cluster, pool):
+    with pytest.raises(rayrdma.UsageError, match="changes the global IDS, which is not replicated; keep the value in"):
+        create(pool).next_id()
 
 
 @pytest.mark.sampled

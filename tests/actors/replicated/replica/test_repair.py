@@ -1,7 +1,6 @@
 """A state that cannot be pickled can always be repaired (rule G4), and a refusal says if I/O has happened."""
 
 import asyncio
-import time
 
 import pytest
 import ray
@@ -203,7 +202,7 @@ def test_a_bad_value_that_no_replica_reproduces_can_be_removed(simulated_cluster
     class Erratic(Feed):
         def select(self, kind="list", path=None):
             super().select(kind)
-            self.stamp = kind == "generator" and time.thread_time_ns()
+            self.stamp = kind == "generator" and hash(self)
             return self.stamp
 
     feed = create(Erratic)

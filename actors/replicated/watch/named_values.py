@@ -1,0 +1,197 @@
+"""Finds the variables outside the instance that a function names: globals, class attributes, defaults and closures."""
+
+from __future__ import annotations
+
+import dis
+import re
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from enum import Enum
+from functools import partial
+from importlib.util import resolve_name
+from types import BuiltinFunctionType, CellType, CodeType, FunctionType, ModuleType
+from typing import Any, NamedTuple
+
+from rayrdma.actors.replicated.watch.known import Known, Origin
+from rayrdma.actors.replicated.watch.outside_state import ATOMS, MISSING, Place, is_cache
+from rayrdma.replication.executor.apparent_writes import CHANGING_NAMES
+from rayrdma.replication.serde.paths import attributes_of
+
+_ATTRIBUTE_STORES = "STORE_ATTR", "DELETE_ATTR"
+_STORES = *_ATTRIBUTE_STORES, "STORE_SUBSCR", "STORE_SLICE", "DELETE_SUBSCR"
+_CLASS_NAMES = "type", "__class__"
+_GENERATED_NAME = re.compile(r"__|@py")  # Python's own, and those in the assertions that pytest has rewritten
+
+
+class Variable(NamedTuple):
+    """A variable that a function names.
+
+    Attributes:
+        is_compared: whether a change of it matters. Otherwise only what it leads to does.
+        is_stored_into: whether the function plainly changes its value, which is then compared at any size.
+    """
+
+    place: Place
+    is_compared: bool
+    is_stored_into: bool
+
+
+class Names:
+    """The variables of one function that may have to be watched. Most functions have none.
+
+    Args:
+        namespace: the function's globals.
+        cls: the class of the actor that runs it.
+    Attributes:
+        variables: by the id of their owner, and their name.
+        missing_modules: what the function imports when it runs, and may be a module that is not loaded yet.
+    """
+
+    def __init__(self, code: CodeType, namespace: dict[str, Any], cls: type, known: Known) -> None:
+        self._code, self._namespace, self._known = code, namespace, known
+        self._origin = known.origin(namespace.get("__name__"))
+        steps = [*dis.get_instructions(code)]
+        self._attributes = {each.argval for each in steps if "_ATTR" in each.opname or "_METHOD" in each.opname}
+        self._stored = {each.argval for each in steps if each.opname in (*_ATTRIBUTE_STORES, "STORE_GLOBAL")}
+        self._stored_into = _stored_into(steps)
+        self._seen: set[tuple[int, bool]] = set()
+        imports = [*_imported_modules(steps, namespace)]
+        self.missing_modules = [*filter(_may_be_missing, imports)]
+        self._attributes |= {each.argval for each in steps if each.opname == "IMPORT_FROM"}
+        self.variables: dict[tuple[int, str], Variable] = {}
+        for name in dict.fromkeys(each.argval for each in steps if each.opname.endswith("_GLOBAL")):
+            if name in namespace or name in self._stored:
+                self._add(Place(namespace, name, f"the global {name}", self._origin))
+        for module in filter(None, map(sys.modules.get, imports)):
+            self._add_members(module)
+        owners = _classes_of(code, namespace, cls)
+        # Without these, ``self.n = 1`` cannot reach the class.
+        reaches_class = code.co_varnames[:1] == ("cls",) or not {*code.co_names}.isdisjoint(_CLASS_NAMES)
+        for owner in owners:
+            self._add_members(owner, may_store=reaches_class)
+        # Any value may be the actor, or an instance of another class with a container in its body.
+        for owner in (cls, *(each for each in [*namespace.values()] if issubclass(type(each), type))):
+            self._add_members(owner, may_store=False)
+        for function in _functions_with(code, namespace, owners):
+            self._add_captured(function)
+
+    def _add(self, place: Place, may_store: bool = True) -> None:
+        if _GENERATED_NAME.match(place.name):
+            return
+        value = place.read()
+        # A decorator's stand-in for an actor's class, or a cache, leads to what it wraps.
+        attributes = attributes_of(value) if callable(value) else {}
+        wrapped = attributes.get("__wrapped__", attributes.get("_kind"))
+        is_definition = isinstance(value, type | ModuleType | FunctionType)
+        if is_definition or isinstance(wrapped, type):
+            self._add_members(value if is_definition else wrapped)
+        elif hasattr(type(value), "cache_info") and isinstance(wrapped, FunctionType):
+            self._add_cached(wrapped)
+        is_stored = may_store and place.name in self._stored
+        is_constant = type(value) in ATOMS or isinstance(value, ModuleType | FunctionType | BuiltinFunctionType | Enum)
+        is_constant |= isinstance(value, property | classmethod | staticmethod)
+        is_constant |= isinstance(value, type) and not self._known.unseen_name(value)
+        # Another function may set a variable that is None now.
+        if is_stored or not (is_constant or value is MISSING) or (value is None and type(place.owner) is dict):
+            is_compared = not is_cache(place.name) and place.origin is not Origin.KNOWN
+            variable = Variable(place, is_compared, place.name in self._stored_into)
+            self.variables[id(place.owner), place.name] = variable
+
+    def _add_members(self, owner: Any, may_store: bool = True) -> None:
+        """Add those attributes of a module, a class or a function whose names the code has."""
+        if (id(owner), may_store) in self._seen or (isinstance(owner, type) and issubclass(owner, Enum)):
+            return
+        self._seen.add((id(owner), may_store))
+        is_module = isinstance(owner, ModuleType)
+        origin = self._known.origin(owner.__name__ if is_module else owner.__module__)
+        if origin is Origin.KNOWN and not is_module:
+            return
+        is_any_named = "getattr" in self._code.co_names and not is_module and origin is Origin.USER
+        for name in sorted({*self._attributes, *(vars(owner) if is_any_named else ())}):
+            if name in vars(owner) or (may_store and name in self._stored and origin is Origin.USER):
+                label = f"{owner.__name__}.{name}"
+                self._add(Place(vars(owner) if is_module else owner, name, label, origin), may_store)
+        for base in getattr(owner, "__bases__", ()):
+            self._add_members(base, may_store=False)
+
+    def _add_cached(self, function: FunctionType) -> None:
+        """Add what a cached function names. It no longer runs, but may have returned a library that it has loaded."""
+        if function.__code__ is not self._code and self._known.origin(function.__module__) is not Origin.KNOWN:
+            for value in map(function.__globals__.get, function.__code__.co_names):
+                members = vars(value) if isinstance(value, ModuleType) else {"": value}
+                for name in ("", *function.__code__.co_names):
+                    if isinstance(member := members.get(name), type) and self._known.unseen_name(member):
+                        place = Place({name: member}, name, "", self._origin)
+                        self.variables[id(place.owner), name] = Variable(place, False, False)
+
+    def _add_captured(self, function: FunctionType) -> None:
+        code, defaults = self._code, function.__defaults__ or ()
+        named = dict(zip(reversed(code.co_varnames[: code.co_argcount]), reversed(defaults), strict=False))
+        for name, value in (named | (function.__kwdefaults__ or {})).items():
+            if type(value) not in ATOMS:
+                self._add(Place({name: value}, name, f"the default of {name} in {code.co_qualname}", self._origin))
+        rebound = {each.argval for each in dis.get_instructions(code) if each.opname == "STORE_DEREF"}
+        for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
+            self._stored |= rebound & {name}
+            self._add(Place(cell, name, f"the variable {name} of {code.co_qualname}", self._origin))
+
+
+def _stored_into(steps: list[dis.Instruction]) -> set[str]:
+    """Return the names in the targets of stores and changing methods, as ``TABLE`` in ``TABLE[key].append(1)``."""
+
+    def start_of(step: dis.Instruction) -> object:
+        return step.positions and (step.positions.lineno, step.positions.col_offset)
+
+    named = [each for each in steps if each.opname.startswith("LOAD_") and each.opcode not in dis.hasconst]
+    stores = (each for each in steps if each.opname in _STORES or (each in named and each.argval in CHANGING_NAMES))
+    starts = {*map(start_of, stores)}
+    return {each.argval for each in named if start_of(each) in starts}
+
+
+def _imported_modules(steps: list[dis.Instruction], namespace: dict[str, Any]) -> Iterator[str]:
+    module = ""
+    for index, step in enumerate(steps):
+        if step.opname == "IMPORT_NAME":
+            level = next((each.argval for each in steps[index - 2 : index] if type(each.argval) is int), 0)
+            with suppress(ImportError):  # the function fails there too
+                yield (module := resolve_name("." * level + step.argval, namespace.get("__package__")))
+        elif step.opname == "IMPORT_FROM":
+            yield f"{module}.{step.argval}"
+
+
+def _may_be_missing(name: str) -> bool:
+    parent, _, member = name.rpartition(".")
+    return name not in sys.modules and member not in getattr(sys.modules.get(parent), "__dict__", ())
+
+
+def _classes_of(code: CodeType, namespace: dict[str, Any], cls: type) -> tuple[type, ...]:
+    """Return the classes whose attributes a function may reach through its first parameter."""
+    class_name = code.co_qualname.rpartition(".")[0]
+    if any(base.__qualname__ == class_name for base in cls.__mro__) or "<locals>" in class_name:
+        return cls.__mro__[:-1]
+    first, *inner = class_name.split(".")
+    found = namespace.get(first)
+    for name in inner:
+        found = getattr(found, name, None)
+    return (*type.__subclasses__(found), *found.__mro__[:-1]) if isinstance(found, type) else ()
+
+
+def _functions_with(code: CodeType, namespace: dict[str, Any], owners: tuple[type, ...]) -> Iterator[FunctionType]:
+    """Yield the functions with some code that outlive a call. A function that the call itself creates is none."""
+    members = [*namespace.values(), *(member for owner in owners for member in vars(owner).values())]
+    seen = set()
+    for member in members:  # the loop appends what decorators have wrapped
+        if type(member) in (classmethod, staticmethod):
+            members.append(member.__func__)
+        elif type(member) is partial:
+            members.append(member.func)
+        elif type(member) is FunctionType and member not in seen:
+            seen.add(member)
+            members += (_content(cell) for cell in member.__closure__ or ())
+            if member.__code__ is code:
+                yield member
+
+
+def _content(cell: CellType) -> Any:
+    return Place(cell, "", "", Origin.USER).read()

@@ -1,0 +1,113 @@
+"""The leader watches every kind of call: methods, coroutines, timers, callbacks, messages and transactions."""
+
+import asyncio
+import os
+
+import pytest
+
+import rayrdma
+from rayrdma.testing import SimulatedCluster
+
+pytestmark = pytest.mark.world
+seen = []
+
+
+class Shop:
+    def __init__(self, padding=0):
+        self.records, self.calls = [[n] for n in range(padding)], 0
+
+    def act(self, how):
+        self.calls += 1
+        if isinstance(how, int):
+            os.write(how, b"x")
+        elif how == "keep":
+            seen.append(self.calls)
+        elif how == "raise":
+            raise KeyError(how)
+
+    def by_message(self, how):
+        rayrdma.send(self.act, how)
+
+    def before_failing_message(self, how):
+        rayrdma.send(self.act, how)
+        rayrdma.send(self.act, "raise")
+
+    def through(self, how, other):
+        other.act(how)
+
+    @rayrdma.read
+    def count(self):
+        return self.calls
+
+
+class AsyncShop(Shop):
+    async def at_once(self, how):
+        self.act(how)
+
+    async def after_timer(self, how):
+        await asyncio.sleep(0.1)
+        self.act(how)
+
+    async def in_callback(self, how):
+        future = asyncio.get_running_loop().create_future()
+        future.add_done_callback(lambda _: self.act(how))
+        future.set_result(None)
+
+
+@pytest.fixture
+def file(tmp_path):
+    with (tmp_path / "effects").open("wb") as opened:
+        yield opened
+
+
+def call(name):
+    return lambda actor, other, how: getattr(actor, name)(how)
+
+
+POOLED = {"pool": "shops"}
+KINDS = {
+    "method": (Shop, {}, call("act")),
+    "message": (Shop, {}, call("by_message")),
+    "coroutine": (AsyncShop, {}, call("at_once")),
+    "timer": (AsyncShop, {}, call("after_timer")),
+    "callback": (AsyncShop, {}, call("in_callback")),
+    "pooled": (Shop, POOLED, call("act")),
+    "nested": (Shop, POOLED, lambda actor, other, how: other.through(how, actor)),
+    "transaction": (Shop, POOLED, lambda actor, other, how: rayrdma.transaction((actor.act, how), (other.act, ""))),
+}
+ROLLBACKS = {
+    "atomic": (Shop, {"atomic": True}, call("before_failing_message")),
+    "pooled atomic": (Shop, {"atomic": True, **POOLED}, call("before_failing_message")),
+}
+
+
+def warmed_up(cls, options, act, padding):
+    actors = [rayrdma.replicated(**options)(cls).options(name=name).remote(padding) for name in ("shop", "other")]
+    for _ in range(5):  # so that the next call is not due
+        act(*actors, "")
+    return actors
+
+
+@pytest.mark.parametrize("padding", [0, pytest.param(20_000, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("kind", KINDS | ROLLBACKS)
+def test_a_rare_effect_happens_once(kind, padding, file):
+    cls, options, act = (KINDS | ROLLBACKS)[kind]
+    with SimulatedCluster() as cluster:
+        actors = warmed_up(cls, options, act, padding)
+        act(*actors, file.fileno())
+        cluster.advance(0.5)
+        cluster.kill_leader(actors[0])
+        act(*actors, "")
+        cluster.advance(0.5)
+        cluster.restart()
+        assert (rayrdma.get_actor("shop").count(), os.fstat(file.fileno()).st_size) == (7, 1)
+
+
+@pytest.mark.parametrize("kind", [kind for kind in KINDS if kind != "message"])
+def test_a_rare_change_of_a_global_is_refused(kind):
+    cls, options, act = KINDS[kind]
+    with SimulatedCluster():
+        actors = warmed_up(cls, options, act, 0)
+        with pytest.raises(rayrdma.RayrdmaError, match="changes the global seen"):
+            act(*actors, "keep")
+        assert actors[0].count() == 5
