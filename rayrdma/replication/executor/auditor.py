@@ -46,6 +46,8 @@ from rayrdma.version import DIGEST_FORMAT
 
 MAX_CALL_DIGEST_BYTES = 1 << 16
 """The state size below which a command's outcome gets a digest whenever the budget has time to spare."""
+MAX_TINY_STATE_BYTES, MAX_TINY_DIGEST_NS = 1 << 10, 50_000
+"""Below this size, and this assumed duration of its digest, a state is *tiny*: each of its commands gets a digest."""
 FORK_NS = 25_000_000
 """The assumed cost of the fork for a background digest."""
 COMMANDS_PER_LARGE_AUDIT = 1024
@@ -132,6 +134,7 @@ class Auditor(TryingFollower):
         self._large_budget = WorkBudget(self._execution.digest_work)
         self._unaudited: dict[str, int] = {}  # how many commands have changed each actor since its last digest
         self._costly: set[str] = set()  # the actors that were not cheap at their last measurement
+        self._outgrown: set[str] = set()  # the actors whose latest digest has shown that they are no longer tiny
         self._may_vary: set[MethodNames] = set()  # the methods whose results differ, until a digest shows why
         self._repaired_at: dict[str, int] = {}  # the slot of each actor's last repair
         self._states_in_flight: list[str] = []  # the actors whose state the uncommitted batch carries
@@ -191,6 +194,12 @@ class Auditor(TryingFollower):
             digest = attempt.digest()
         elif must_verify or is_varying:
             digest = state_digest(partial(self.state_digest, actors, is_transaction))
+        elif info.is_user_code and not is_transaction and self._is_tiny(actors[0], is_due):
+            meter = self._execution.digest_work
+            limit_ns = meter.total_ns + MAX_TINY_DIGEST_NS
+            digest = state_digest(partial(self.state_digest, actors, False))
+            if meter.total_ns > limit_ns or not digest:
+                self._outgrown.add(actors[0])
         elif time_ns >= (self._budget.available_ns if is_due else self._budget.spare_ns) and info.is_user_code:
             with self._budget.spending(time_ns):
                 if self._may_digest_call(actors):
@@ -211,6 +220,12 @@ class Auditor(TryingFollower):
             for actor in actors:
                 self._unaudited[actor] = self._unaudited.get(actor, 0) + weight
         return 0
+
+    def _is_tiny(self, actor: str, is_due: bool) -> bool:
+        if is_due:  # the actor may have shrunk
+            self._outgrown.discard(actor)
+        is_excluded = actor in self._outgrown or actor in self._costly
+        return not is_excluded and self.measured_size(actor) < MAX_TINY_STATE_BYTES
 
     def _warn_of_varying_result(self, info: MethodInfo, actors: Actors) -> None:
         if info.names not in self._warned_of_varying and not self.is_below(actors, MAX_CALL_DIGEST_BYTES):

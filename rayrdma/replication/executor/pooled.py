@@ -107,6 +107,7 @@ class PoolExecutor(Executor):
         self._on_state_logged((actor_id,))
         self._unchecked.discard(actor_id)
         self._costly.discard(actor_id)
+        self._outgrown.discard(actor_id)
         self._drop_digests((actor_id,))
         for table in self._unaudited, self._repaired_at:
             table.pop(actor_id, None)

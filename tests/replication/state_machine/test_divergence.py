@@ -65,6 +65,18 @@ def test_an_audit_names_every_method_since_the_last_digest():
     assert difference(leader.follower()).text == f"replaying Account.put or Account.clock {DIFFERS}"
 
 
+def test_each_write_to_a_tiny_state_has_a_digest_and_none_to_one_that_has_outgrown_that():
+    leader = LedActor(Tally)
+    leader.sessions._budget.available_ns = leader.sessions._budget.spare_ns = float("inf")
+    for _ in range(9):
+        leader.ask("add", 1)
+    assert all(batch.outcomes[0].state for batch in leader.log[1:])
+    leader.machine.value.table = {number: [number] for number in range(100)}
+    for _ in range(2):
+        leader.ask("add", 1)
+    assert not leader.log[-1].outcomes[0].state
+
+
 class Tally:
     def __init__(self, entries=0):
         self.total = 0
