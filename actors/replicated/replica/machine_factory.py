@@ -14,6 +14,7 @@ from rayrdma.actors.replicated.code.importer import (
 )
 from rayrdma.actors.replicated.common.cpu_wait import CpuWaitClock
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
+from rayrdma.actors.replicated.watch.guard import guard_copies
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.blobs.bundle import moved_into
@@ -56,6 +57,7 @@ def build_machine(
             f"process {os.getpid()} cannot run a replica: its rayrdma {VERSION} uses a different format than the "
             "actor; install the version of rayrdma that created the actor"
         )
+    guard_copies()
     first = spec.first if blobs is None else moved_into(spec.first, blobs.put)
     if spec.is_pool:
         if not isinstance(modules, BundleImporter):

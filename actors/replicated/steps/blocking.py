@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from rayrdma.actors.replicated.determinism.clock import advance_clock
@@ -68,4 +69,5 @@ def _logged_answer(machine: ActorMachine, step: Any, arguments: bytes, checksum:
 def _run(machine: ActorMachine, step: Any, arguments: bytes) -> bytes:
     launcher = machine.execution.launcher
     assert launcher is not None
-    return outside_method(launcher.run_step, step, arguments)
+    run = partial(outside_method, launcher.run_step, step, arguments)
+    return run() if (watch := machine.execution.watch) is None else watch.excuse(run)

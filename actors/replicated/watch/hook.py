@@ -13,21 +13,22 @@ from functools import partial
 from io import IOBase
 from operator import call
 from os import environ
-from sys import getprofile, modules, setprofile
+from sys import _getframe, getprofile, modules, setprofile
 from types import CodeType, FrameType, ModuleType
-from typing import Any
+from typing import Any, TypeVar
 
 from rayrdma.actors.replicated.code.packages import package_of
-from rayrdma.actors.replicated.determinism.callers import CallerRule
+from rayrdma.actors.replicated.determinism.callers import PER_PROCESS_WORK, CallerRule
 from rayrdma.actors.replicated.watch.known import OUTPUT_PACKAGES, Known, Origin, builtin_name, is_outside_file
-from rayrdma.actors.replicated.watch.named_values import Names, Variable
+from rayrdma.actors.replicated.watch.named_values import CachedResult, Names, Variable
 from rayrdma.actors.replicated.watch.outside_state import ATOMS, MAX_COMPARED_ITEMS, Contents, Place
 from rayrdma.replication.serde.process_settings import Setting, changed_settings, read_settings
 from rayrdma.replication.state_machine.execution import Execution
 
+T = TypeVar("T")
 MAX_CLASSES, MAX_FUNCTIONS = 256, 20_000
 """The limits of the caches. A class that is pickled by value gets new functions whenever it is loaded."""
-_CALLERS = CallerRule(OUTPUT_PACKAGES)
+_CALLERS = CallerRule(PER_PROCESS_WORK)
 _QUIET_TYPES = frozenset({str, bytes, list, dict, tuple, int, float, frozenset})
 """All methods of these are known."""
 _CALL: Callable[[Any], object] = call
@@ -38,7 +39,7 @@ _SETTERS = frozenset(
     | {f"numpy.{core}._ufunc_config.seterr" for core in ("core", "_core")}
 )
 """The functions that may change a setting of the process."""
-_VARIABLE_REMEDY = "keep the value in self, or put 'cache' in its name if it is a cache"
+_VARIABLE_REMEDY = "keep the value in self, load it with functools.cache, or put 'cache' in the name of a cache"
 
 
 class _Verdicts:
@@ -76,6 +77,7 @@ class ProfileHook:
         self._variables: dict[tuple[int, str], tuple[Place, Any]] = {}  # with their values before the command
         self._contents: dict[Contents, str] = {}  # with their variables' labels
         self._settings: tuple[dict[str, Setting], dict[str, str]] | None = None
+        self._change = ""  # one that was found before a step
         self._verdicts = _Verdicts(object)
 
     def run(self, cls: type, function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
@@ -162,8 +164,17 @@ class ProfileHook:
         else:
             verdicts.quiet_methods.add((type(owner), function.__name__))
 
+    def _is_for_method(self, frame: FrameType) -> bool:
+        """Return whether a frame works for the method, and not for a metric or a progress bar that wraps it."""
+        for each in _CALLERS.method_frames(frame):
+            if package_of(module := str(each.f_globals.get("__name__"))) in OUTPUT_PACKAGES:
+                return False
+            if self._verdicts.known.origin(module) is Origin.USER:
+                break
+        return _CALLERS.is_method_calling(frame)
+
     def _on_unknown(self, what: str, frame: FrameType) -> None:
-        if self._execution.effect or not _CALLERS.is_method_calling(frame):
+        if self._execution.effect or not self._is_for_method(frame):
             return
         # The outermost library is the one that the user has called, and would have to move or vouch for.
         callers = [str(each.f_globals.get("__name__")) for each in _CALLERS.method_frames(frame)]
@@ -176,14 +187,14 @@ class ProfileHook:
 
     def _enter(self, names: Names, frame: FrameType) -> None:
         """Record the variables of a function that starts, unless it has already run in this command."""
-        if names in self._entered or self._execution.is_replay:
+        if names in self._entered:
             return
         self._entered.add(names)
-        if names.missing_modules:
+        if names.missing_modules and frame.f_code is names.code:
             self._importing.append((names, frame))
         for key, variable in names.variables.items():
             place, value = variable.place, variable.place.read()
-            if variable.is_compared:
+            if variable.is_compared and type(place.owner) is not CachedResult:
                 self._variables.setdefault(key, (place, value))
             if type(value) not in ATOMS:
                 contents = self._contents_of(variable, value)
@@ -216,14 +227,24 @@ class ProfileHook:
     def _record_settings(self, frame: FrameType) -> None:
         self._settings = self._settings or (read_settings(), dict(environ))
 
+    def excuse(self, function: Callable[[], T]) -> T:
+        """Call a blocking step, which may change the variables that the method names."""
+        entered, frame = self._entered, _getframe()
+        self._change = self.undo_changes()
+        try:
+            return function()
+        finally:
+            for names in entered:
+                self._inspect(self._enter, names, frame)
+
     def undo_changes(self) -> str:
         """End a command. Undo what it has changed outside the instance, and return the first change with its remedy."""
-        if not (self._entered or self._settings):
+        if not (self._entered or self._settings or self._change):
             return ""
-        changes = self._undo_settings()
+        changes = [*filter(None, [self._change]), *self._undo_settings()]
         changes += (f"{label}, which is not replicated; {_VARIABLE_REMEDY}" for label in self._undo_variables())
         self._entered, self._variables, self._contents = set(), {}, {}
-        self._importing, self._settings = [], None
+        self._importing, self._settings, self._change = [], None, ""
         return changes[0] if changes else ""
 
     def _undo_variables(self) -> list[str]:

@@ -24,9 +24,9 @@ VOUCHED_ATTRIBUTE = "pure_packages"
 OUTPUT_PACKAGES = (
     *PER_PROCESS_WORK,
     *("traceback", "structlog", "loguru", "prometheus_client", "opentelemetry", "statsd", "tqdm"),
-    *("zoneinfo", "dateutil", "pytz"),  # they read the time zones' files
+    *("zoneinfo", "dateutil", "pytz", "mimetypes"),  # they read the system's tables
 )
-"""The packages that are not watched, because what they do outside the process does not show in the state."""
+"""The packages whose own calls are not judged, because what they do outside the process does not show in the state."""
 _LIBRARIES = frozenset(
     """
     annotated_types attr attrs babel blake3 bs4 cachetools cloudpickle cytoolz frozendict frozenlist google.protobuf
@@ -44,7 +44,7 @@ _UNKNOWN_PARTS = (
     *("torch.distributed.", "torch._C._distributed", "torch.serialization.save", "torch.serialization.load"),
     *("platform.", "os._Environ.__iter__"),  # these are Python, but return what the process has read earlier
     # These lead to another thread, whose calls the hook does not see.
-    *("queue.", "multiprocessing.", "threading.Event.", "threading.Condition.notify", "threading.Condition.wait"),
+    *("queue.", "multiprocessing.", "threading.Event.", "threading.Condition.wait"),
     "threading.Thread.start",
 )
 """The beginnings of the full names of those parts of known packages that are unknown."""

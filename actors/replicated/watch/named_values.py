@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dis
+import inspect
 import re
 import sys
 from collections.abc import Iterator
@@ -14,13 +15,14 @@ from types import BuiltinFunctionType, CellType, CodeType, FunctionType, ModuleT
 from typing import Any, NamedTuple
 
 from rayrdma.actors.replicated.watch.known import Known, Origin
-from rayrdma.actors.replicated.watch.outside_state import ATOMS, MISSING, Place, is_cache
+from rayrdma.actors.replicated.watch.outside_state import ATOMS, MISSING, Place, is_cache, is_unknown_builtin
 from rayrdma.replication.executor.apparent_writes import CHANGING_NAMES
 from rayrdma.replication.serde.paths import attributes_of
 
 _ATTRIBUTE_STORES = "STORE_ATTR", "DELETE_ATTR"
 _STORES = *_ATTRIBUTE_STORES, "STORE_SUBSCR", "STORE_SLICE", "DELETE_SUBSCR"
 _CLASS_NAMES = "type", "__class__"
+_COMPILED_CALLERS = frozenset({"partial", "map", "starmap", "call_soon", "call_later"})
 _GENERATED_NAME = re.compile(r"__|@py")  # Python's own, and those in the assertions that pytest has rewritten
 
 
@@ -37,6 +39,18 @@ class Variable(NamedTuple):
     is_stored_into: bool
 
 
+class CachedResult:
+    """The result of a cached function without arguments, which is a global in all but name."""
+
+    def __init__(self, function: Any) -> None:
+        self._function = function
+
+    @property
+    def value(self) -> Any:
+        """The result, or None before the first call."""
+        return self._function() if self._function.cache_info().currsize else None
+
+
 class Names:
     """The variables of one function that may have to be watched. Most functions have none.
 
@@ -49,7 +63,7 @@ class Names:
     """
 
     def __init__(self, code: CodeType, namespace: dict[str, Any], cls: type, known: Known) -> None:
-        self._code, self._namespace, self._known = code, namespace, known
+        self.code, self._namespace, self._known = code, namespace, known
         self._origin = known.origin(namespace.get("__name__"))
         steps = [*dis.get_instructions(code)]
         self._attributes = {each.argval for each in steps if "_ATTR" in each.opname or "_METHOD" in each.opname}
@@ -71,13 +85,14 @@ class Names:
         for owner in owners:
             self._add_members(owner, may_store=reaches_class)
         # Any value may be the actor, or an instance of another class with a container in its body.
-        for owner in (cls, *(each for each in [*namespace.values()] if issubclass(type(each), type))):
+        classes = cls, *(each for each in [*namespace.values()] if issubclass(type(each), type))
+        for owner in classes:
             self._add_members(owner, may_store=False)
-        for function in _functions_with(code, namespace, owners):
+        for function in _functions_with(code, namespace, (*owners, *classes)):
             self._add_captured(function)
 
     def _add(self, place: Place, may_store: bool = True) -> None:
-        if _GENERATED_NAME.match(place.name):
+        if _GENERATED_NAME.match(place.name) and type(place.owner) is not CellType:
             return
         value = place.read()
         # A decorator's stand-in for an actor's class, or a cache, leads to what it wraps.
@@ -88,8 +103,14 @@ class Names:
             self._add_members(value if is_definition else wrapped)
         elif hasattr(type(value), "cache_info") and isinstance(wrapped, FunctionType):
             self._add_cached(wrapped)
+            if not inspect.signature(wrapped).parameters and not is_cache(place.name):
+                result = Place(CachedResult(value), "value", f"the result of {place.name}()", place.origin)
+                self.variables[id(value), ""] = Variable(result, place.origin is not Origin.KNOWN, False)
         is_stored = may_store and place.name in self._stored
-        is_constant = type(value) in ATOMS or isinstance(value, ModuleType | FunctionType | BuiltinFunctionType | Enum)
+        is_constant = type(value) in ATOMS or isinstance(value, ModuleType | FunctionType | Enum)
+        if isinstance(value, BuiltinFunctionType) and isinstance(value.__self__, ModuleType | type | None):
+            # The hook gets no event if other compiled code calls it.
+            is_constant = _COMPILED_CALLERS.isdisjoint(self.code.co_names) or not is_unknown_builtin(value, self._known)
         is_constant |= isinstance(value, property | classmethod | staticmethod)
         is_constant |= isinstance(value, type) and not self._known.unseen_name(value)
         # Another function may set a variable that is None now.
@@ -107,7 +128,7 @@ class Names:
         origin = self._known.origin(owner.__name__ if is_module else owner.__module__)
         if origin is Origin.KNOWN and not is_module:
             return
-        is_any_named = "getattr" in self._code.co_names and not is_module and origin is Origin.USER
+        is_any_named = "getattr" in self.code.co_names and not is_module and origin is Origin.USER
         for name in sorted({*self._attributes, *(vars(owner) if is_any_named else ())}):
             if name in vars(owner) or (may_store and name in self._stored and origin is Origin.USER):
                 label = f"{owner.__name__}.{name}"
@@ -117,7 +138,7 @@ class Names:
 
     def _add_cached(self, function: FunctionType) -> None:
         """Add what a cached function names. It no longer runs, but may have returned a library that it has loaded."""
-        if function.__code__ is not self._code and self._known.origin(function.__module__) is not Origin.KNOWN:
+        if function.__code__ is not self.code and self._known.origin(function.__module__) is not Origin.KNOWN:
             for value in map(function.__globals__.get, function.__code__.co_names):
                 members = vars(value) if isinstance(value, ModuleType) else {"": value}
                 for name in ("", *function.__code__.co_names):
@@ -126,7 +147,7 @@ class Names:
                         self.variables[id(place.owner), name] = Variable(place, False, False)
 
     def _add_captured(self, function: FunctionType) -> None:
-        code, defaults = self._code, function.__defaults__ or ()
+        code, defaults = self.code, function.__defaults__ or ()
         named = dict(zip(reversed(code.co_varnames[: code.co_argcount]), reversed(defaults), strict=False))
         for name, value in (named | (function.__kwdefaults__ or {})).items():
             if type(value) not in ATOMS:

@@ -13,9 +13,18 @@ from contextlib import suppress
 from enum import Enum
 from functools import partial
 from gc import get_referents
+from io import BytesIO, StringIO
 from itertools import count
 from random import Random
-from types import BuiltinFunctionType, CellType, FunctionType, MethodType, ModuleType, SimpleNamespace
+from types import (
+    BuiltinFunctionType,
+    CellType,
+    FunctionType,
+    MethodType,
+    MethodWrapperType,
+    ModuleType,
+    SimpleNamespace,
+)
 from typing import Any, NamedTuple
 
 from rayrdma.actors.replicated.watch.known import Known, Origin, builtin_name
@@ -28,12 +37,20 @@ MAX_COMPARED_ITEMS = 256
 """How much of a value is compared, unless the function plainly changes it. Larger containers only show their length."""
 _BYTES_PER_ITEM = 256
 _CONTAINERS = dict, list, set, deque
+_BOUND_METHODS = MethodType, BuiltinFunctionType, MethodWrapperType
+_HOLDER_PACKAGES = "argparse", "collections", "configparser", "csv", "sortedcontainers"
+"""Their objects only hold the user's values, and so have no caches."""
 _CACHE_NAME = re.compile(r"cache|memo(?!r)", re.IGNORECASE)
 
 
 def is_cache(name: str) -> bool:
     """Return whether a name says that losing the value is harmless."""
     return _CACHE_NAME.search(name) is not None
+
+
+def is_unknown_builtin(function: BuiltinFunctionType, known: Known) -> bool:
+    """Return whether a compiled function is not known to repeat."""
+    return not known.has_compiled(builtin_name(function))
 
 
 class Place(NamedTuple):
@@ -125,7 +142,7 @@ class Contents:
         for part, owner in pending:  # the loop appends to the list
             self.unseen = self.unseen or self._unseen_name(part)
             if not isinstance(part, (*_CONTAINERS, tuple)) and owner is Origin.USER and _has_attributes(part):
-                owner = known.origin(type(part).__module__) if type(part) is not SimpleNamespace else owner
+                owner = known.origin(type(part).__module__) if not _is_holder(type(part)) else owner
             for inner in self._add(part, self.users if owner is Origin.USER else self.libraries):
                 if type(inner) not in ATOMS and id(inner) not in seen:
                     seen.add(id(inner))
@@ -140,7 +157,7 @@ class Contents:
     def _unseen_name(self, part: Any) -> str:
         # A function that compiled code calls, such as the one in a partial, gets no event.
         if isinstance(part, BuiltinFunctionType):
-            return "" if self._known.has_compiled(name := builtin_name(part)) else name
+            return builtin_name(part) if is_unknown_builtin(part, self._known) else ""
         return "" if isinstance(part, ModuleType) else self._known.unseen_name(part)
 
     def _add(self, part: Any, parts: _Parts) -> list[Any]:
@@ -157,11 +174,13 @@ class Contents:
             return items_of(part)
         if (read := _summarizer(part, self._room * _BYTES_PER_ITEM)) is not None:
             parts.summaries.append(_Summary(read, read()))
-        elif isinstance(part, partial | MethodType):
-            return [part.func, *part.args] if isinstance(part, partial) else [part.__self__]
+        elif isinstance(part, partial):
+            return [part.func, *part.args, *part.keywords.values()]
+        elif isinstance(part, _BOUND_METHODS):
+            return [part.__self__]
         elif kind.__module__ == "_csv":  # it holds a file's method
             return get_referents(part)
-        elif kind is SimpleNamespace or self._known.origin(kind.__module__) is not Origin.KNOWN:
+        elif _is_holder(kind) or self._known.origin(kind.__module__) is not Origin.KNOWN:
             places = [Place(part, name, "", Origin.USER) for name in _attribute_names(part) if not is_cache(name)]
             self._room -= len(places) + 1
             parts.attributes += [(place, place.read()) for place in places]
@@ -169,13 +188,20 @@ class Contents:
         return []
 
 
+def _is_holder(kind: type) -> bool:
+    return kind is SimpleNamespace or str(kind.__module__).partition(".")[0] in _HOLDER_PACKAGES
+
+
 def _has_attributes(part: Any) -> bool:
-    return _summarizer(part, 0) is None and not isinstance(part, partial | MethodType | frozenset)
+    return _summarizer(part, 0) is None and not isinstance(part, (partial, frozenset, *_BOUND_METHODS))
 
 
 def _attribute_names(part: Any) -> Iterator[str]:
     with suppress(AttributeError):
         yield from (name for name in object.__getattribute__(part, "__dict__") if not name.startswith("__"))
+    # ``stats.calls += 1`` turns such a default into an attribute.
+    defaults = (each for base in type(part).__mro__[:-1] for each in vars(base).items())
+    yield from (name for name, value in defaults if type(value) in ATOMS and not name.startswith("__"))
     yield from (slot.__name__ for slot in slots_of(type(part)))
 
 
@@ -184,6 +210,8 @@ def _summarizer(part: Any, max_bytes: float) -> Callable[[], object] | None:
     kind = type(part)
     if kind is count:
         return part.__repr__  # type: ignore[no-any-return]
+    if kind in (StringIO, BytesIO):
+        return part.tell  # type: ignore[no-any-return]
     if kind is Random:
         return part.getstate  # type: ignore[no-any-return]
     if str(kind.__module__).startswith("numpy.random.") and hasattr(kind, "random"):
@@ -192,6 +220,8 @@ def _summarizer(part: Any, max_bytes: float) -> Callable[[], object] | None:
     if isinstance(part, bytearray | array) or hasattr(kind, "__array_interface__"):
         with suppress(ValueError, TypeError):  # not every array offers a view
             return (lambda: bytes(part)) if memoryview(part).nbytes <= max_bytes else bool
+    if hasattr(kind, "__length_hint__"):
+        return part.__length_hint__  # type: ignore[no-any-return]
     # Nothing shows how far any other iterator has come, so naming one counts as advancing it.
     return object if hasattr(kind, "__next__") and kind.__module__ in ("builtins", "itertools") else None
 

@@ -230,6 +230,7 @@ class BaseLayer(CommandLayer):
     @contextmanager
     def _restored_copy(self, base: Image) -> Iterator[tuple[Any, ReplicatedLoop]]:
         with closing(self.blank_copy()) as copy:
+            copy.execution.add_guard()  # a task that would repeat an effect ends, so that its frames are copied
             copy.install(base)
             assert copy.scheduler is not None
             yield copy.value, copy.scheduler.loop

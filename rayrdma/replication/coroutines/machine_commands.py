@@ -92,7 +92,7 @@ class CommandLayer(ActorMachine):
         self.scheduler = Scheduler(self, loop, table)
         self._base = None  # no tail has been kept since one that was installed
         self._run_on_loop = self._execute_on_loop
-        self._close_loop = weakref.finalize(self, _discard, loop)
+        self._close_loop = weakref.finalize(self, _discard, loop, type(self.value))
         return self.scheduler
 
     def close(self) -> None:
@@ -224,15 +224,16 @@ class CommandLayer(ActorMachine):
         return 0 if self.scheduler is None else self.scheduler.table.last_ticket << 20 | len(self.scheduler.calls)
 
 
-def _discard(loop: ReplicatedLoop) -> None:
+def _discard(loop: ReplicatedLoop, cls: type) -> None:
     # Python 3.11 may collect garbage in the middle of a ContextVar.set(). A finalizer that then changes the same
     # context frees memory that the interrupted call still uses.
     if loop.tasks:
-        copy_context().run(_discard_silently, loop)
+        copy_context().run(_discard_silently, loop, cls)
 
 
-def _discard_silently(loop: ReplicatedLoop) -> None:
+def _discard_silently(loop: ReplicatedLoop, cls: type) -> None:
     silent = ActorMachine(None)
     silent.execution.is_replay = silent.execution.blocks_effects = True
+    silent.execution.add_guard()
     with silent.method_context(_DISCARDED_MOMENT):
-        loop.discard()
+        loop.discard() if (guard := silent.execution.guard) is None else guard.run(cls, loop.discard, (), {})

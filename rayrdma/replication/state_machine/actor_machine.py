@@ -398,9 +398,10 @@ class ActorMachine:
     def run_user_code(self, function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
         """Call a method, a step of a task or a callback. The leader watches its first execution (rule E7)."""
         execution = self.execution
-        if execution.watch is None or execution.is_replay:  # a rollback replays calls of the past
+        watch = execution.guard or (None if execution.is_replay else execution.watch)  # a rollback replays past calls
+        if watch is None:
             return function(*args, **kwargs)
-        return execution.watch.run(type(self.value), function, args, kwargs)
+        return watch.run(type(self.value), function, args, kwargs)
 
     def pack_result(self, value: Any) -> bytes:
         """Return the response to an ordinary method that has returned a value."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from enum import Enum, auto
-from typing import Any, Protocol
+from typing import Any, ClassVar, Protocol
 
 from rayrdma.replication.blobs.blob import NewBlob
 from rayrdma.replication.consensus.entries import StepInputs
@@ -85,6 +85,9 @@ class Watch(Protocol):
     def run(self, cls: type, function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
         """Call a function on behalf of an actor's class, and watch it."""
 
+    def excuse(self, function: Callable[[], bytes]) -> bytes:
+        """Call a blocking step, whose changes are not the method's."""
+
     def undo_changes(self) -> str:
         """Undo what the command has changed outside the instance. Return the first change with its remedy, if any."""
 
@@ -118,7 +121,11 @@ class Execution:
         has_started_thread: whether one has started since the leader last looked at them.
         launcher: starts the calls to Ray; None if this process runs no replica.
         watch: None, unless the leader is executing a user's command.
+        guard: watches the replays of a copy that will be discarded; None for any other state machine.
+        new_guard: creates such a guard; None if this process runs no replica.
     """
+
+    new_guard: ClassVar[Callable[[Execution], Watch] | None] = None
 
     __slots__ = (
         "blocks_effects",
@@ -128,6 +135,7 @@ class Execution:
         "digest_work",
         "effect",
         "failed_messages",
+        "guard",
         "has_started_calls",
         "has_started_thread",
         "is_first",
@@ -166,6 +174,11 @@ class Execution:
         self.has_started_thread = False
         self.launcher: Launcher | None = None
         self.watch: Watch | None = None
+        self.guard: Watch | None = None
+
+    def add_guard(self) -> None:
+        """Stop the user's code from now on before it reaches anything unknown."""
+        self.guard = Execution.new_guard and Execution.new_guard(self)
 
     @property
     def has_called_steps(self) -> bool:

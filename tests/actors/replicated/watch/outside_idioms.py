@@ -1,6 +1,7 @@
 """Code that changes something outside its actor. Each function takes a number."""
 
 import collections
+import dataclasses
 import functools
 import itertools
 import os
@@ -49,7 +50,16 @@ class Registry:
         cls._instances.append(n)
 
 
-REGISTRY = Registry()
+class Statistics:
+    calls = 0
+
+
+@dataclasses.dataclass
+class Order:
+    number: int = dataclasses.field(default_factory=itertools.count(1).__next__)
+
+
+REGISTRY, STATISTICS, PRICES = Registry(), Statistics(), collections.UserDict()
 
 
 def _store(table, n):
@@ -73,6 +83,7 @@ def _singleton():
 
 
 captured_variable = _counter()
+_singleton()
 IDIOMS |= {
     "captured_variable": captured_variable,
     "item_of_a_dict": lambda n: _sessions.setdefault(n, True),
@@ -86,6 +97,9 @@ IDIOMS |= {
     "counter_of_instances": lambda n: Ticket() and n,
     "class_method": lambda n: Registry.register(n),
     "global_instance": lambda n: REGISTRY.names.append(n),
+    "cached_singleton": lambda n: _singleton().names.append(n),
+    "default_factory": lambda n: Order().number,
+    "user_dict": lambda n: PRICES.update({n: n}),
     "other_module": lambda n: pure_idioms.PRIMES.append(n),
     "environment": lambda n: os.environ.update(RAYRDMA_TEST_IDIOM=str(n)),
     "numpy_errors": lambda n: np.seterr(divide="raise"),
@@ -112,6 +126,11 @@ def large_table(n):
 @idiom
 def array(n):
     TOTALS[0] += n
+
+
+@idiom
+def attribute_with_a_default(n):
+    STATISTICS.calls += n
 
 
 @idiom

@@ -409,6 +409,13 @@ def metrics(n):
 
 
 @idiom
+def retries(n):
+    import tenacity
+
+    return tenacity.retry(stop=tenacity.stop_after_attempt(2))(abs)(n)
+
+
+@idiom
 def tracing(n):
     from opentelemetry import trace
 

@@ -1,6 +1,7 @@
 """What the leader's hook lets a replay repeat, what it flags (rule E7), and what it refuses (rule E8)."""
 
 import cProfile
+import csv
 import ctypes
 import io
 import os
@@ -10,8 +11,10 @@ import sqlite3
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import nacl.utils
+import prometheus_client
 import pytest
 
 import rayrdma
@@ -33,6 +36,10 @@ def new_key(n):
     return Ed25519PrivateKey.generate().private_bytes_raw()
 
 
+def address(n):
+    return id(n)
+
+
 def in_new_thread(n):
     with ThreadPoolExecutor(1) as pool:
         return pool.submit(int, n).result()
@@ -43,6 +50,10 @@ UNKNOWN = {
     "sqlite": lambda n: OPEN["sqlite"].execute("select 1").fetchone(),
     "file": lambda n: OPEN["file"].write("a"),
     "print_to_file": lambda n: print(n, file=OPEN["file"]),
+    "csv_writer": lambda n: OPEN["csv"].writerow([n]),
+    "partial_print": lambda n: OPEN["print"](n),
+    "mapped": lambda n: [*map(os.access, "/", [0])],
+    "inside_a_metric": lambda n: prometheus_client.Summary("s", "S.", registry=None).time()(address)(n),
     "descriptor": lambda n: os.write(OPEN["file"].fileno(), b"a"),
     "file_status": lambda n: os.path.exists("/"),
     "older_thread": lambda n: OPEN["pool"].submit(int, n).result(),
@@ -93,7 +104,8 @@ def opened(tmp_path):
     with near, far, (tmp_path / "file").open("w") as file, ThreadPoolExecutor(1) as pool:
         pool.submit(int).result()
         database = sqlite3.connect(tmp_path / "rows.db")
-        yield {"socket": near, "file": file, "pool": pool, "sqlite": database, "queue": queue.Queue()}
+        writers = {"csv": csv.writer(file), "print": partial(print, file=file)}
+        yield writers | {"socket": near, "file": file, "pool": pool, "sqlite": database, "queue": queue.Queue()}
         database.close()
 
 

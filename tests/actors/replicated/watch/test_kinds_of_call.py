@@ -4,6 +4,7 @@ import asyncio
 import os
 
 import pytest
+import ray
 
 import rayrdma
 from rayrdma.testing import SimulatedCluster
@@ -48,6 +49,19 @@ class AsyncShop(Shop):
         await asyncio.sleep(0.1)
         self.act(how)
 
+    async def before_waiting(self, how):
+        self.act(how)
+        await asyncio.sleep(0.3)
+
+    async def in_cleanup(self, how):
+        try:
+            await asyncio.sleep(0.3)
+        finally:
+            try:
+                self.act(how)
+            finally:
+                self.act(how)
+
     async def in_callback(self, how):
         future = asyncio.get_running_loop().create_future()
         future.add_done_callback(lambda _: self.act(how))
@@ -70,6 +84,7 @@ KINDS = {
     "message": (Shop, {}, call("by_message")),
     "coroutine": (AsyncShop, {}, call("at_once")),
     "timer": (AsyncShop, {}, call("after_timer")),
+    "before waiting": (AsyncShop, {}, call("before_waiting")),
     "callback": (AsyncShop, {}, call("in_callback")),
     "pooled": (Shop, POOLED, call("act")),
     "nested": (Shop, POOLED, lambda actor, other, how: other.through(how, actor)),
@@ -111,3 +126,31 @@ def test_a_rare_change_of_a_global_is_refused(kind):
         with pytest.raises(rayrdma.RayrdmaError, match="changes the global seen"):
             act(*actors, "keep")
         assert actors[0].count() == 5
+
+
+def test_a_copy_of_a_waiting_call_neither_repeats_its_effect_nor_loses_the_call(file):
+    with SimulatedCluster() as cluster:
+        actor = rayrdma.replicated(AsyncShop).remote()
+        waiting = [actor.in_cleanup.remote(file.fileno()), actor.before_waiting.remote(file.fileno())]
+        cluster.advance(0.1)
+        cluster.kill_leader(actor)
+        assert (ray.get(waiting), os.fstat(file.fileno()).st_size) == ([None, None], 3)
+
+
+STEPS = []
+
+
+@rayrdma.step
+def counted_step():
+    STEPS.append(1)
+
+
+class Stepper:
+    def run(self):
+        counted_step()
+        return STEPS is not None
+
+
+def test_what_a_step_changes_is_not_blamed_on_its_method():
+    with SimulatedCluster():
+        assert rayrdma.replicated(Stepper).remote().run()

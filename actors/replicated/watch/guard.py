@@ -1,0 +1,40 @@
+"""Stops the coroutines of a copy before they reach anything unknown (rule E7 in `executor`).
+
+A replica runs waiting coroutines again to check a base, and runs their cleanup when it discards them. Their effects
+have happened, or will, on the leader.
+"""
+
+from __future__ import annotations
+
+from sys import gettrace, setprofile, settrace
+from types import FrameType
+from typing import Any
+
+from rayrdma.actors.replicated.watch.hook import ProfileHook
+from rayrdma.replication.coroutines.event_loop.tasks import Discarded
+from rayrdma.replication.state_machine.execution import Execution
+
+
+class EffectGuard(ProfileHook):
+    """A hook that raises where the leader's would flag the call."""
+
+    def _on_unknown(self, what: str, frame: FrameType) -> None:
+        if not self._is_for_method(frame):
+            return
+        self._entered.clear()  # the next task in the same function must be stopped too
+        tracer, caller = gettrace(), frame.f_back or frame
+
+        def install_again(*_: Any) -> None:
+            frame.f_trace = caller.f_trace = None
+            settrace(tracer)
+            setprofile(self._hook)
+
+        # Python removes a hook that raises, but a ``finally`` block may follow. A tracer sees the exception before it.
+        settrace(lambda *_: None)
+        frame.f_trace = caller.f_trace = install_again
+        raise Discarded(what)
+
+
+def guard_copies() -> None:
+    """Give all copies of actors in this process a guard."""
+    Execution.new_guard = EffectGuard
