@@ -24,6 +24,7 @@ from rayrdma.actors.replicated.watch.named_values import CachedResult, Names, Va
 from rayrdma.actors.replicated.watch.outside_state import ATOMS, MAX_COMPARED_ITEMS, Contents, Place
 from rayrdma.replication.serde.process_settings import Setting, changed_settings, read_settings
 from rayrdma.replication.state_machine.execution import Execution
+from rayrdma.replication.state_machine.interruption import find_interruption
 
 T = TypeVar("T")
 MAX_CLASSES, MAX_FUNCTIONS = 256, 20_000
@@ -119,6 +120,8 @@ class ProfileHook:
         try:
             handler(*args)
         except Exception as error:  # as from a lazy proxy in a global; the method must not get this error
+            if find_interruption(error):  # a signal handler has run inside the hook
+                raise
             self._flag(f"uses a value that cannot be inspected ({type(error).__name__})")
 
     def _learn_function(self, frame: FrameType) -> None:
