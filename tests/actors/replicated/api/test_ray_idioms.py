@@ -280,7 +280,7 @@ def test_a_write_by_compiled_code_happens_only_on_the_leader(create):
         tally.report()
         wait_for(lambda: len({each.applied for each in tally.status().replicas.values()}) == 1, "the replays")
         assert not os.listdir(directory)
-    assert tally.status().nondeterministic == {"Tally.export": "writes to a file"}
+    assert tally.status().nondeterministic == {"Tally.export": "uses pyarrow.lib.OSFile"}
 
 
 def test_timeouts_and_failovers_work_while_the_clock_is_frozen(create):
