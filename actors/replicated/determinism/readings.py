@@ -84,7 +84,7 @@ def environment_patches(os: ModuleType) -> Iterator[Patch]:
             value = self._data.get(self.encodekey(key))
             own = -1 if value is None else crc32(value) & 0xFFFF
             if _reading(context, f"${key}", own) != own and (cursor := context.execution.cursor) is not None:
-                cursor.difference = cursor.difference or f"reads another value of the environment variable {key}"
+                cursor.other_variable = key
         return lookup(self, key)
 
     yield replace_attribute(os._Environ, "__getitem__", checked_lookup)

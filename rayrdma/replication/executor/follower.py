@@ -201,7 +201,7 @@ class Follower(Sessions, ABC):
         if self.is_deferred(addressed[0], stored, is_command=True):
             self._unchecked.update(addressed if self.must_verify(addressed) else ())
             return stored.result if stored is not None and stored.result else result
-        if (moment.inputs or self._execution.cursor) and (found := self._execution.input_difference(moment.inputs)):
+        if (moment.inputs or self._execution.cursor) and (found := self._input_difference(moment, stored)):
             text = f"replaying {self.call_label(info, addressed)} {found}"
             self.verifier.reject_call(text, self._slot, addressed, info.names)
             return LOST_RESULT
@@ -213,6 +213,13 @@ class Follower(Sessions, ABC):
         if self._expected is None and (error := first_error(info.method, result)):
             self.unchecked_errors.setdefault(self.call_label(info, addressed), error)
         return result
+
+    def _input_difference(self, moment: Moment, stored: Outcome | None) -> str:
+        cursor = self._execution.cursor
+        # A digest shows whether another value of a variable has mattered. Without one, assume that it has.
+        if cursor is not None and cursor.other_variable and not (stored is not None and stored.state):
+            return f"reads another value of the environment variable {cursor.other_variable}"
+        return self._execution.input_difference(moment.inputs)
 
     def _abandon_own_execution(self, accepted: Outcome) -> None:
         """Give up what an accepted state lacks. This applies even to a replica that has reproduced every call."""

@@ -25,12 +25,13 @@ class InputCursor:
     Attributes:
         difference: the first way in which a replay has departed from the inputs, as a verb phrase; empty if it has not.
         weight: that of the answers which the first execution has got, in bytes.
+        other_variable: an environment variable of which a replay has read another value; empty if there is none.
         has_steps: whether the first execution has called a step, and has not only taken readings.
     """
 
     def __init__(self) -> None:
         self.has_steps = False
-        self.difference = ""
+        self.difference = self.other_variable = ""
         self.weight = 0
         self._taken: dict[str, int] = {}
 

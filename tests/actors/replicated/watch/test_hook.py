@@ -173,8 +173,12 @@ def test_a_profiler_continues_after_a_method():
 def test_a_replay_notices_another_value_of_a_variable_which_the_log_lacks(monkeypatch):
     monkeypatch.setenv("RAYRDMA_TEST_KEY", "top-secret")
     leader = actor_for(lambda n: len(os.environ["RAYRDMA_TEST_KEY"]) > 99)
-    for _ in range(3):
+    for _ in range(2):
         leader.ask("call", 1)
+    monkeypatch.setenv("RAYRDMA_TEST_KEY", "rotated")
+    assert not leader.follower().has_diverged, "the digests show that the value has not mattered"
+    leader.sessions._digest_after = lambda *_: 0
+    leader.ask("call", 1)
     assert "top-secret" not in repr(leader.log)
     monkeypatch.setenv("RAYRDMA_TEST_KEY", "other")
     assert "environment variable RAYRDMA_TEST_KEY" in leader.follower().verifier.differences[""].text
