@@ -61,7 +61,7 @@ class Account:
         self.seen["kept"] = threading.local() if what == "lock" else what
 
     def clock(self) -> None:
-        self.seen["clock"] = time.perf_counter_ns()
+        self.seen["clock"] = time.clock_gettime_ns(time.CLOCK_MONOTONIC)  # the log supplies the other clocks
 
     def spread(self, words: set[str]) -> None:
         self.seen |= dict.fromkeys(words, 0)
