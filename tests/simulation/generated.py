@@ -1,7 +1,7 @@
 """Generates actors from sources of nondeterminism, and checks their results against kills, restores and rollbacks.
 
-The property: each acknowledged result stays true, or a call fails loudly. The only exception is the *window* of an
-undeclared method without ``verify=True``. It lasts from a call that diverges in the state alone until the next digest.
+The property: each acknowledged result stays true, or a call fails loudly. The only exception is a call that diverges in
+the state alone, and whose replays before the next digest all run in one process: in a rollback, or in the only replica.
 """
 
 import contextlib
@@ -222,12 +222,13 @@ class _Run:
         self.cluster.advance(SETTLE_S)
         self.unchecked = {}
 
-    def _lose_execution(self):
+    def _lose_execution(self, has_second_process=True):
         self.may_fail |= bool(self.unchecked) or self.is_fragile
-        self.known |= {call: ... for call, method in self.unchecked.items() if method.use == "state"}
+        if not has_second_process:
+            self.known |= {call: ... for call, method in self.unchecked.items() if method.use == "state"}
 
     def kill(self):
-        self._lose_execution()
+        self._lose_execution(has_second_process=self.program.replicas > 1)
         self.cluster.kill_leader(self.actor)
 
     def restore(self):
@@ -236,7 +237,7 @@ class _Run:
 
     def roll_back(self):
         """Make a call fail, so that the actor's earlier calls are replayed from a checkpoint."""
-        self._lose_execution()
+        self._lose_execution(has_second_process=False)
         with contextlib.suppress(KeyError):
             self.actor.fail() if "atomic" in self.program.host else rayrdma.transaction((self.actor.fail,))
             require(False, "a call did not raise", self.program)

@@ -1,4 +1,4 @@
-"""Scenarios for the rules E1 to E6 of `rayrdma.replication.executor.executor`, and the mutants that they catch."""
+"""Scenarios for the rules E1 to E9 of `rayrdma.replication.executor.executor`, and the mutants that they catch."""
 
 import ast
 import asyncio
@@ -348,7 +348,10 @@ SCENARIOS = {
 } | {
     "repair": program((PID, True), "settle", "kill"),
     "audit": program(*past_its_trials(QUIET_PID), "read", "settle", "kill", **LARGE),
-    "audit_after_failover": program("settle", *past_its_trials(QUIET_PID), "kill", "read", "settle", "kill", **LARGE),
+    "second_replay": program("settle", *past_its_trials(QUIET_PID), "read", "kill", is_loud=True, **LARGE),
+    "second_restore": program("settle", *past_its_trials(QUIET_PID), "read", "restore", is_loud=True, **LARGE),
+    "withheld_digest": program(*past_its_trials(QUIET_PID), "read", "restore", host="pooled", is_loud=True, **LARGE),
+    "only_replica": program(*past_its_trials(Method("hash", "state")), "kill", replicas=1, is_loud=True, **LARGE),
     "lost_leader": program((PID, True), "kill", replicas=1, is_loud=True),
     "verify": program((PID, False), "settle", (PID, True), "kill", verify=True),
     "audited_rollback": program(*FAILURES, *RARE_COUNT, "read", "settle", "roll_back", host="atomic", **LARGE),
@@ -404,7 +407,7 @@ def test_a_mutant_is_caught(patch, tmp_path, monkeypatch):
 
 
 def test_every_rule_and_scenario_has_a_mutant():
-    assert {patch.name.partition(":")[0] for patch in PATCHES} == {"L11", *(f"E{number}" for number in range(1, 9))}
+    assert {patch.name.partition(":")[0] for patch in PATCHES} == {"L11", *(f"E{number}" for number in range(1, 10))}
     assert {patch.told_by for patch in PATCHES} == {*SCENARIOS}
 
 

@@ -58,6 +58,22 @@ def test_a_rollback_that_changes_an_acknowledged_result_names_the_method(host, t
     assert "Generated.perf_counter_both" in str(error)
 
 
-def test_the_new_leader_of_a_pool_audits_the_calls_that_its_predecessor_did_not(tmp_path):
-    steps = "settle", *past_its_trials(Method("pid", "state")), "kill", "read", "settle", "kill"
-    assert check(Program(steps, "pooled", padding=LARGE_PADDING_BYTES), tmp_path) is None
+@pytest.mark.sampled
+@pytest.mark.parametrize("failure", ["kill", "restore"])
+@pytest.mark.parametrize("padding", [LARGE_PADDING_BYTES, 2 << 20], ids=["small", "large"])
+@pytest.mark.parametrize("host", ["alone", "pooled"])
+@pytest.mark.parametrize("source", ["pid", "random"])
+def test_a_state_that_no_digest_covers_is_served_only_if_two_replays_agree(source, host, padding, failure, tmp_path):
+    method = Method(source, "state")
+    steps = (method, False), "settle", *past_its_trials(method), "read", failure
+    error = check(Program(steps, host, padding=padding), tmp_path)
+    assert ("Generated.pid_state" in str(error)) if source == "pid" else (error is None)
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("source", ["hash", "random"])
+def test_the_only_replica_replays_twice(source, tmp_path):
+    method = Method(source, "state")
+    steps = (method, False), "settle", *past_its_trials(method), "kill"
+    error = check(Program(steps, replicas=1, padding=LARGE_PADDING_BYTES), tmp_path)
+    assert ("two replays of Generated.hash_state" in str(error)) if source == "hash" else (error is None)

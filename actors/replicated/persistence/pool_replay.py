@@ -45,6 +45,7 @@ from rayrdma.actors.replicated.persistence.replay import (
     start_replay,
     warn_unverified,
 )
+from rayrdma.actors.replicated.persistence.second_replay import call_confirmed
 from rayrdma.actors.replicated.spec.limits import NO_LIMIT, POOL_SHAPE, shape_for
 from rayrdma.actors.replicated.spec.settings import POOL_KIND, Settings
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
@@ -122,7 +123,8 @@ def call_on_stored_pool(
         on_pool = partial(as_check, on_pool)
     try:
         snapshot = read_snapshot(stored.state)
-        result = call_in_subprocess(on_pool, hash_seed=snapshot.hash_seed, optimize=snapshot.optimize)
+        call = partial(call_in_subprocess, hash_seed=snapshot.hash_seed, optimize=snapshot.optimize)
+        result = call_confirmed(call, on_pool) if verify else call(on_pool)
     except LaterFormat as error:
         result = str(error)
     if isinstance(result, str):
@@ -214,15 +216,15 @@ def replay_in_subprocess(
     # The calls are replayed with their own level of -O, because an assert statement may have decided their results.
     call = partial(call_in_subprocess, hash_seed=snapshot.hash_seed, optimize=snapshot.optimize)
     if snapshot.kind == POOL_KIND:
-        result = call(partial(replay_pool, stored, name, accept, without))
+        result = call_confirmed(call, partial(replay_pool, stored, name, accept, without))
         # If pickling one actor hung or crashed, retry without pickling: one actor must not keep the others from being
         # restored (claim P3 in `pool_machine`).
         if isinstance(result, StepAborted) and result.step == PICKLING_STEP:
-            result = call(partial(replay_pool, stored, name, accept, without, packs=False))
+            result = call_confirmed(call, partial(replay_pool, stored, name, accept, without, packs=False))
     else:
         imitates = snapshot.replays_differently()
         run = partial(replay, shape_for(NO_LIMIT), stored, name, bool(accept), drops, avoids_tail=imitates)
-        result = call(partial(as_check, run) if is_check else run)
+        result = call_confirmed(call, partial(as_check, run) if is_check else run)
         if imitates and not isinstance(result, str):  # the replicas imitate nothing when they load the result
             result = call(partial(check_opens, result, name), optimize=None) or result
     if isinstance(result, str):

@@ -29,6 +29,7 @@ from rayrdma.actors.replicated.code.importer import BundleImporter, make_class_l
 from rayrdma.actors.replicated.common.subprocess_call import begin_step
 from rayrdma.actors.replicated.persistence.isolation import isolate_if_checking
 from rayrdma.actors.replicated.persistence.records import PYTHON_RELEASE, PYTHON_VERSION, Snapshot, read_snapshot
+from rayrdma.actors.replicated.persistence.second_replay import confirm
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.blobs.blob import blob_in_heap
 from rayrdma.replication.blobs.pickles import join_pickle
@@ -256,6 +257,9 @@ def apply_batches(replayed: Replay, stored: StoredState, snapshot: Snapshot, cou
         timeout_s = STEP_TIMEOUT_S if took_s is None else BATCH_TIMEOUT_S + MAX_BATCH_SLOWDOWN * took_s
         begin_step(f"replaying {replayed.describe(batch)}", timeout_s)
         replayed.apply(slot, batch, batch_format)
+    if count is None:
+        begin_step("hashing its state", STEP_TIMEOUT_S)
+        confirm(replayed)
 
 
 def warn_unverified(name: str, replayed: Replay) -> None:

@@ -188,6 +188,7 @@ class ReplicaProtocol(Protocol):
             new_watch=ProfileHook,
             is_leader=lambda: self.replica.leader is not None,
             restart_to_check=self._restart_to_check,
+            restart=partial(self._restart, "replay the log again, because no other replica has confirmed its state"),
             checked_methods=self.checked_methods,
             end_threads=end_stray_threads,
             is_unlimited=self.spec.shape.state_bytes >= UNLIMITED_BYTES,
@@ -232,9 +233,11 @@ class ReplicaProtocol(Protocol):
     def _restart_to_check(self, method: str) -> None:
         if method not in self.checked_methods:
             self.checked_methods.add(method)
-            error = ExecutionLost("the replica restarted, so that it can roll a call back")
-            type(self).fail(error)
-            raise error
+            self._restart("roll a call back")
+
+    def _restart(self, purpose: str) -> None:
+        type(self).fail(error := ExecutionLost(f"the replica restarted, so that it can {purpose}"))
+        raise error
 
     def _fail_upgrade(self, slot: int) -> None:
         """Raise CodeUnavailable, which ends this incarnation, because an upgrade differs from the leader's.

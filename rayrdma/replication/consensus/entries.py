@@ -138,10 +138,10 @@ class Finding(Record, frozen=True):
     is_per_call: bool = False
 
 
-DIGEST, STATE, PROOF, SNAPSHOT, DIGEST_RESULT = range(5)
+DIGEST, STATE, PROOF, SNAPSHOT, DIGEST_RESULT, COMPARE, DISPUTE = range(7)
 """What an `Audit` is for: a routine digest; the state itself; a digest for a follower that may have diverged; a
 snapshot for a follower that has, in logs of release 0.2.0; the digest that an earlier audit has started in the
-background.
+background; a digest on which a new leader awaits a follower's verdict; the record that this verdict was negative.
 """
 
 
@@ -150,7 +150,7 @@ class Audit(Record, frozen=True):
 
     Attributes:
         actor_id: the id of a pooled actor; empty for a stand-alone actor.
-        wants: `DIGEST`, `PROOF`, `STATE`, `SNAPSHOT` or `DIGEST_RESULT`.
+        wants: `DIGEST` or one of the constants beside it.
         findings: the methods that made a replica diverge.
     """
 

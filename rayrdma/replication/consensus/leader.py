@@ -113,6 +113,8 @@ class Leader:
         tail: the last slot that the leader found in the log when the term began.
         required_slot: the slot that this replica must apply before it can lead, if it was too far behind. Otherwise 0.
         needs_snapshot: whether the ring is nearly full, so that the leader needs to learn of new snapshots.
+        opening: until `open`, the only requests that the term proposes. Those of clients stay queued. Afterwards None.
+        opened: completes with True when the term begins to serve clients, or with False if it ends before that.
     """
 
     def __init__(
@@ -131,6 +133,8 @@ class Leader:
         self.ended = False
         self.needs_snapshot = False
         self.prepared: Event[None] = process.event()
+        self.opening: list[Request] | None = [] if state.sessions.executes_first else None
+        self.opened: Event[bool] = process.event()
         # The first term needs no takeover, because process 0 initially holds the write permission on every memory.
         first = MemoryState.CATCHING_UP if number == FIRST_TERM_NUMBER else MemoryState.JOINING
         self.progresses = [MemoryProgress(memory, self.base, first) for memory in self.memories.memories]
@@ -167,6 +171,17 @@ class Leader:
         # All tasks of this term are now fenced and cannot send another operation (L1: one writer per memory).
         self._log.clear()  # so that a follower does not keep the blobs of its last term
 
+    async def wait_until_idle(self) -> None:
+        """Wait until the term has taken over the log, and no slot is in flight."""
+        while self.last > self.commit or not self.prepared.done:
+            await self._became_idle.next()
+
+    def open(self) -> None:
+        """Begin to serve clients."""
+        self.opening = None
+        self.opened.set(True)
+        self.propose()
+
     def step_down(self) -> None:
         """End the term: cancel its tasks and fail its pending reads."""
         self.ended = True
@@ -202,8 +217,7 @@ class Leader:
         while True:
             await watch.changed()
             await process.sleep(TERM_POLL_DELAY_MS)
-            while self.last > self.commit or not self.prepared.done:
-                await self._became_idle.next()
+            await self.wait_until_idle()
             promises = await process.read_range(memory, LOG, 0, process.n)
             if any(promise is not None and promise > self.number for promise in promises):
                 return self.step_down()
@@ -420,7 +434,8 @@ class Leader:
             if self.requests.backlog:
                 self._has_backlog.happens()
             executed = self.state.uncommitted
-            if not (self.requests.waiting or self._empty_slots_due or executed):
+            waiting = self.requests.waiting if self.opening is None else self.opening
+            if not (waiting or self._empty_slots_due or executed):
                 return self._became_idle.happens()
             if self.last >= self._space_check_slot:
                 # A snapshot covers the slots before the ring, and no later leader adopts them (V4).
@@ -434,6 +449,9 @@ class Leader:
             elif self._empty_slots_due:
                 self._empty_slots_due -= 1
                 self.begin_slot(*self.state.stamp(self.last + 1, ()))
+            elif self.opening:
+                requests, self.opening = tuple(self.opening), []
+                self.begin_slot(*self.state.stamp(self.last + 1, requests))
             else:
                 requests = self.requests.take_batch()
                 batch, data = self.state.stamp(self.last + 1, requests)
@@ -479,7 +497,7 @@ class Leader:
             return False
         if self._empty_slots_due or self.state.uncommitted or not self.requests.fits_batch(request):
             return False
-        if not self.may_execute():
+        if self.opening is not None or not self.may_execute():
             return False
         self.requests.proposed = [answer]
         self.begin_slot(*self.state.stamp(self.last + 1, (request,)))
@@ -571,7 +589,7 @@ class Leader:
 
     def confirm_now(self) -> bool:
         """Return True if a majority confirms this term at once, and no slot or earlier read is in flight."""
-        if self.commit != self.last or self.reads.waiting:
+        if self.commit != self.last or self.reads.waiting or self.opening is not None:
             return False
         return self.prepared.done and self.write_to_current(self.process.id, self.number)
 

@@ -67,6 +67,8 @@ from rayrdma.replication.consensus.snapshots import Snapshots
 from rayrdma.replication.consensus.state import DivergenceCallback, ReplicaState, SessionsFactory
 from rayrdma.replication.consensus.succession import wait_for_other_snapshot
 
+OPENING_POLL_MS = 1.0
+"""How often a new leader that serves no client yet checks whether it may."""
 AUDIT_INTERVAL_MS = 100.0
 """How often an active leader checks whether a state needs a digest, or a result has waited too long for a follower."""
 SLOTS_PER_PAUSE = 4
@@ -199,7 +201,7 @@ class Replica:
                 term.start(leader.run())
                 term.start(self.establish_memories(leader))
                 if self.state.sessions.executes_first:
-                    term.start(self.propose_audits())
+                    term.start(self.propose_audits(leader))
                     term.start(propose_own_commands(leader, self.submit))
                 await term.first(1)
             self._end_term(leader)
@@ -221,8 +223,21 @@ class Replica:
             self._announce(memories)
         await self.process.event()  # block forever, because returning would end the term
 
-    async def propose_audits(self) -> None:
+    async def open_term(self, leader: Leader) -> None:
+        """Propose the audits that must precede the first client's request, and then let the term serve clients."""
+        await leader.prepared
+        while True:
+            await leader.wait_until_idle()
+            if not leader.opening:  # otherwise the ring is full
+                if (audits := self.state.sessions.audits_before_serving()) is None:
+                    return leader.open()
+                leader.opening = [*audits]
+                leader.propose()
+            await self.process.sleep(OPENING_POLL_MS)
+
+    async def propose_audits(self, leader: Leader) -> None:
         """Propose the audits that become due while this replica leads. Never returns."""
+        await self.open_term(leader)
         while True:
             await self.process.sleep(AUDIT_INTERVAL_MS)
             audits = self.state.sessions.due_audits()
@@ -234,6 +249,7 @@ class Replica:
 
     def _end_term(self, leader: Leader) -> None:
         self.leader = None
+        leader.opened.set(False)
         self.highest_term_seen = leader.highest_term_seen
         self._resume_polling.happens()
         self.state.end_term()
@@ -287,6 +303,8 @@ class Replica:
         leader.
         """
         if (leader := self.leader) is not None:
+            if leader.opening is not None and not (await leader.opened and self.leader is leader):
+                return False
             asked_at = self.state.clock.elapsed()
             if leads := await leader.read():
                 if leader.commit < leader.tail:

@@ -197,6 +197,8 @@ class Server:
         if isinstance(call, WaitCall):  # only the leader serves waits, because followers learn of changes late
             replica.state.sessions.on_wait(call.method, call.arguments, partial(self._is_connected, client))
             confirmed = replica.leader is not None and await replica.read()
+        elif call.method == FOLLOWER_REPORT:  # `Replica.read` may be waiting for this very report
+            confirmed = replica.leader is not None and await replica.leader.read()
         else:
             confirmed = (call.stale and replica.state.applied > 0) or await replica.read()
         if not confirmed or not (replica.leader or replica.state.sessions.reads_anywhere(call.method)):

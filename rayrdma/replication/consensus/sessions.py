@@ -328,6 +328,10 @@ class Sessions:
         """Apply an `Audit`."""
         return b""
 
+    def audits_before_serving(self) -> Sequence[Audit] | None:
+        """Return what a new leader, which has applied the whole log, should propose now. None means: serve clients."""
+        return None
+
     def due_audits(self) -> Sequence[Audit] | None:
         """Return the audits that a leader should propose now, or None if none can become due without a command."""
         return None

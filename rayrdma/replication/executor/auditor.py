@@ -15,8 +15,10 @@ from typing import Any, NamedTuple
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.blobs.blob import NewBlob
 from rayrdma.replication.consensus.entries import (
+    COMPARE,
     DIGEST,
     DIGEST_RESULT,
+    DISPUTE,
     PROOF,
     STATE,
     Audit,
@@ -36,6 +38,7 @@ from rayrdma.replication.executor.commands import (
 )
 from rayrdma.replication.executor.follower import Follower, read_report
 from rayrdma.replication.executor.follower_trials import FailedTrial, FollowerTrials
+from rayrdma.replication.executor.second_replay import SecondReplay
 from rayrdma.replication.executor.trial_schedule import TryingFollower
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.serde.values import dump
@@ -87,6 +90,7 @@ class Host(NamedTuple):
         is_leader: returns whether this replica leads.
         restart_to_check: adds a method's name to ``checked_methods``, and raises, so that this replica restarts and
             loses what it has not committed. It does nothing if the name is there already.
+        restart: raises, so that this replica restarts and replays the log. If it returns, the leader serves anyway.
         checked_methods: the methods whose calls are all checked. If there are any, the state machine keeps its history.
         end_threads: takes threads and instances, and ends the threads that keep referring to one of those.
         is_unlimited: whether a stand-alone actor has no ``state_bytes``, so that only its node limits its size.
@@ -106,6 +110,7 @@ class Host(NamedTuple):
     new_blob: NewBlob | None = None
     is_leader: Callable[[], bool] = bool
     restart_to_check: Callable[[str], None] = lambda method: None
+    restart: Callable[[], None] = lambda: None
     checked_methods: Collection[str] = ()
     end_threads: Callable[[list[Any], Iterable[Any]], StrayThreads] = lambda threads, instances: StrayThreads.NONE
     is_unlimited: bool = False
@@ -140,6 +145,7 @@ class Auditor(TryingFollower):
         self._states_in_flight: list[str] = []  # the actors whose state the uncommitted batch carries
         self._has_verifier = False  # whether a follower has reported since a result last waited for one in vain
         self._follower_deadline_ns = 0
+        self._second_replay: SecondReplay | None = None  # that of the current term, once the log's end is applied
         self._warned_of_varying: set[MethodNames] = set()
         # What `Host.on_diverged` has raised. A nested call makes it the method's result, so it is raised again.
         self._step_down_error: Exception | None = None
@@ -169,6 +175,30 @@ class Auditor(TryingFollower):
                 self._compare_deferred_digest(waits=True)
         self._has_verifier = False
         self._may_vary = set()
+        self._second_replay = None
+
+    @property
+    def second_replay(self) -> SecondReplay:
+        """The comparisons that precede this term's first call. Use this only once the log's end has been applied."""
+        if self._second_replay is None:
+            replayed = self.verifier.undigested()
+            suspects = {actor: calls for actor, calls in replayed.items() if self.is_user_actor(actor)}
+            self.verifier.forget_calls(replayed.keys() - suspects.keys())
+            self._second_replay = SecondReplay(suspects, self.current_time_ns(), self._host.has_trying_followers)
+            if suspects:
+                self._deferred_digest = None  # it may cover only some of the calls
+        return self._second_replay
+
+    def audits_before_serving(self) -> Sequence[Audit] | None:
+        if self.second_replay.is_complete:
+            return None
+        if (deferred := self._deferred_digest) is not None:
+            return [Audit(deferred.actor, DIGEST_RESULT)] if deferred.is_ready else []
+        audits = self.second_replay.take_audits()
+        if not audits and self.second_replay.is_overdue(self.current_time_ns()):
+            self._host.restart()
+            self._second_replay = SecondReplay({}, 0, False)
+        return audits
 
     def apply(self, slot: int, batch: Batch) -> list[Any]:
         # Another leader that executes a command has reproduced those slots. One that has diverged only logs refusals.
@@ -251,9 +281,9 @@ class Auditor(TryingFollower):
     def _was_large(self, actor: str) -> bool:
         return self.measured_size(actor) >= COSTLY_CHECK_BYTES
 
-    def _begin_background_digest(self, actor: str, measures_size: bool) -> bool:
-        self._costly.add(actor)  # a follower learns that here, for its own term
-        return super()._begin_background_digest(actor, measures_size)
+    def _begin_background_digest(self, audit: Audit, measures_size: bool) -> bool:
+        self._costly.add(audit.actor_id)  # a follower learns that here, for its own term
+        return super()._begin_background_digest(audit, measures_size)
 
     def _await_follower(self, actors: Actors) -> None:
         """Hold back the results of the current slot until a follower has reproduced it."""
@@ -326,19 +356,31 @@ class Auditor(TryingFollower):
             return result
         actor = request.actor_id
         outcome = None
-        if actor not in self.verifier.differences and self.is_user_actor(actor) is not None:
+        if request.wants == DISPUTE:
+            self.verifier.dispute(actor, slot, [(each.method,) for each in request.findings])
+        elif request.wants == COMPARE:
+            outcome = self._digest_to_compare(request)
+        elif actor not in self.verifier.differences and self.is_user_actor(actor) is not None:
             if request.wants == DIGEST:
-                outcome = self._audit_digest(actor, is_routine=True) if actor in self._unaudited else None
+                outcome = self._audit_digest(request) if actor in self._unaudited else None
             elif request.wants == DIGEST_RESULT:
                 outcome = self._deferred_outcome(actor) if self._is_digesting(actor) else None
             elif request.wants == PROOF:
-                outcome = self._audit_digest(actor, is_routine=False)
+                outcome = self._audit_digest(request)
             else:
                 outcome = self._repair(request)
         elif request.findings and self.is_user_actor(actor) is None:  # they also concern the other actors of its class
             outcome = Outcome(findings=self._record_findings(request.findings))
         self._outcomes.append(outcome)
         return b""
+
+    def _digest_to_compare(self, request: Audit) -> Outcome | None:
+        outcome = self._audit_digest(request)
+        if outcome is not None and (outcome.state or outcome.digest_follows):
+            self.second_replay.on_logged(request.actor_id, self._slot)
+        elif outcome is not None:
+            self.second_replay.give_up(request.actor_id)
+        return outcome
 
     def _deferred_outcome(self, actor: str) -> Outcome | None:
         deferred = self._deferred_digest
@@ -348,18 +390,22 @@ class Auditor(TryingFollower):
         digest = self._result_of(deferred)
         if not digest:  # the fork has failed, so the audit is due again
             self._unaudited[actor] = COMMANDS_PER_LARGE_AUDIT
+            if deferred.is_awaited:
+                self.second_replay.retry(actor)
             return None
         self._large_budget.charge(self.time, max(FORK_NS, deferred.work_ns))
         return Outcome(state=digest, format=DIGEST_FORMAT, audited_size=deferred.size)
 
-    def _audit_digest(self, actor: str, is_routine: bool) -> Outcome | None:
+    def _audit_digest(self, request: Audit) -> Outcome | None:
+        actor, is_routine = request.actor_id, request.wants == DIGEST
         if is_routine and self.time < self._budget.available_ns:
             return None
         is_slow = not self._measure_is_cheap(actor) and self.copies_in_background
         if self._must_postpone_digest(actor, self.time, is_routine):
             return None
         self._unaudited.pop(actor, None)
-        if is_slow and self._begin_background_digest(actor, measures_size=True):
+        # Callers wait for a comparison, so it takes no time to measure the size.
+        if is_slow and self._begin_background_digest(request, measures_size=request.wants != COMPARE):
             return Outcome(format=DIGEST_FORMAT, digest_follows=True)
         with self._budget.spending(self.time):
             digest = state_digest(lambda: self.state_digest((actor,), True))
@@ -386,8 +432,6 @@ class Auditor(TryingFollower):
     def due_audits(self) -> Sequence[Audit] | None:
         now = self.current_moment().time_ns
         audits = self._audits_for(self._failed_trials())  # this replica made those trials as a follower
-        for actor in self.verifier.take_undigested():  # the previous leader did not live to audit these
-            self._unaudited[actor] = COMMANDS_PER_LARGE_AUDIT
         is_waiting = bool(self.unverified) or (self.trials is not None and self.trials.is_pending)
         if self.unverified:
             self._follower_deadline_ns = self._follower_deadline_ns or now + FOLLOWER_WAIT_NS + 2 * (now - self.time)
@@ -424,12 +468,15 @@ class Auditor(TryingFollower):
 
     def receive_report(self, arguments: bytes) -> Sequence[Audit]:
         report = read_report(arguments)
-        audits = self._audits_for(report.failed_trials)
         self.verifier.varying |= dict.fromkeys(report.varying)
         self._may_vary = {names for each in report.differences.values() for names in each.varying}
         if not report.differences and report.slot:
             self._has_verifier = True
             self._confirm(report.slot)
+        if not self.second_replay.is_complete:  # a repair would overwrite the other replay; the follower asks again
+            self.verifier.forget_calls(self.second_replay.on_report(report.compared))
+            return ()
+        audits = self._audits_for(report.failed_trials)
         for actor, difference in report.differences.items():
             repaired_at = self._repaired_at.get(actor, 0)
             is_small = self.is_below((actor,), COSTLY_CHECK_BYTES)

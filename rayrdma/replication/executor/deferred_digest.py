@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from rayrdma.replication.consensus.entries import Outcome
+from rayrdma.replication.consensus.entries import COMPARE, Audit, Outcome
 from rayrdma.replication.consensus.interface import BackgroundCall
 from rayrdma.replication.serde.values import dump_state
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
@@ -37,9 +37,12 @@ class DeferredDigest:
 
     Args:
         source: the call that computes the digest, or the digest itself.
+        audit: the request that has started it.
+        slot: that request's slot.
         difference: what this replica had not reproduced of the actor when the digest began.
         size_mark: the sessions' `size_mark` at that time.
     Attributes:
+        is_awaited: whether the leader serves nothing until a follower has compared it.
         work_ns: the assumed duration of the background call, once `result` has returned.
         size: the size that the background call has measured, once `result` has returned; 0 if there is none.
     """
@@ -47,12 +50,13 @@ class DeferredDigest:
     def __init__(
         self,
         source: BackgroundCall | int,
-        actor: str,
+        audit: Audit,
+        slot: int,
         difference: Difference | None,
         size_mark: tuple[int, int] = (0, 0),
     ) -> None:
         self._source = source
-        self.actor = actor
+        self.actor, self.is_awaited, self.slot = audit.actor_id, audit.wants == COMPARE, slot
         self.difference = difference
         self.size_mark = size_mark
         self.work_ns = self.size = 0

@@ -13,13 +13,14 @@ Rules:
     E7  The leader watches each call. One that reaches anything but what is known to repeat is *flagged*: its outcome
         carries the state, as in E5. The method's other calls are still replayed.
     E8  A call that changes a variable outside the instance is rolled back, because no snapshot has that variable.
+    E9  A new leader that has replayed calls since the last matching digest serves nothing until a second replay has
+        produced the same state. If that produces another, calls fail. A restore also replays such calls twice.
 
 What users can rely on as a result:
     G1  After a failover, rollback or restore, each acknowledged write is accounted for: its replay matches its outcome,
         a later digest of the state matches, or a logged state replaces it. Otherwise the actor raises `StateDiverged`.
-    G2  A difference that no write has revealed may go unnoticed until a digest finds it, unless ``verify=True``.
-        Digests and trials only decide how soon that is. No measured duration selects them, and each write to a tiny
-        state has a digest.
+    G2  Sizes only decide how soon a digest or a trial finds a difference, and so whether the leader can still repair
+        it. No measured duration selects them, and each write to a tiny state has a digest.
     G3  A flagged call, and each call of a method that is found to be unfit for replay, runs once at any size.
     G4  If an unchecked call leaves a state that cannot be pickled, a later call can repair it. Until then, snapshots
         hold an earlier state with the commands since, other writes are refused, and timers wait.

@@ -14,7 +14,9 @@ import msgspec
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.consensus.entries import (
+    COMPARE,
     DIGEST_RESULT,
+    DISPUTE,
     Audit,
     Batch,
     Command,
@@ -30,6 +32,7 @@ from rayrdma.replication.consensus.sessions import Sessions
 from rayrdma.replication.executor.commands import Actors, MethodInfo
 from rayrdma.replication.executor.deferred_digest import Comparison, DeferredDigest
 from rayrdma.replication.executor.follower_trials import FailedTrial, FollowerTrials
+from rayrdma.replication.executor.second_replay import Compared
 from rayrdma.replication.serde.array_digests import old_array_digests
 from rayrdma.replication.serde.calls import pack_exception
 from rayrdma.replication.state_machine.execution import Execution
@@ -57,12 +60,14 @@ class Report(Record, frozen=True):
         differences: the actors for which the follower needs the leader's state, by actor id.
         varying: the methods whose results differ between replicas although the states are equal.
         failed_trials: what the follower's trials have found.
+        compared: by actor id, the follower's verdict on each digest that a new leader waits for.
     """
 
     slot: int
     differences: dict[str, Difference]
     varying: tuple[MethodNames, ...] = ()
     failed_trials: tuple[FailedTrial, ...] = ()
+    compared: dict[str, Compared] = msgspec.field(default_factory=dict)
 
     @property
     def needs_action(self) -> bool:
@@ -102,6 +107,7 @@ class Follower(Sessions, ABC):
         self._unchecked: set[str] = set()  # the actors with such slots that this replica could not execute
         self._deferred_digest: DeferredDigest | None = None
         self._comparison: Comparison | None = None  # it outlasts the next digest, whose result may never be logged
+        self._compared: dict[str, Compared] = {}  # the verdicts that have yet to be reported
         self._background_digest_failed = False  # if so, the next digest is computed in this process
 
     @abstractmethod
@@ -146,6 +152,9 @@ class Follower(Sessions, ABC):
     def is_deferred(self, actor: str, outcome: Outcome | None = None, is_command: bool = False) -> bool:
         """Return whether this process has deferred an actor's commands. If so, keep the last one's outcome with it."""
         return False
+
+    def defer_digest(self, request: Audit, stored: Outcome) -> None:
+        """Keep the digest of an audit with the commands that it covers, which this process has deferred."""
 
     def apply(self, slot: int, batch: Batch) -> list[Any]:
         """Replay a batch that another process has executed or that needs no verification."""
@@ -286,24 +295,45 @@ class Follower(Sessions, ABC):
         return (stored.result or LOST_RESULT) if differs else result
 
     def audit(self, request: Audit, slot: int) -> bytes:
-        stored = self._next_outcome()
-        actor = request.actor_id
-        if stored is not None:
+        if request.wants == DISPUTE:
+            self.verifier.dispute(request.actor_id, slot, [(each.method,) for each in request.findings])
+        if (stored := self._next_outcome()) is not None:
             self._adopt(stored)
-            digest = partial(self.state_digest, (actor,), True)
-            if request.wants == DIGEST_RESULT:
-                if (deferred := self._deferred_digest) is not None and deferred.actor == actor:
-                    self._begin_comparison(Comparison(deferred, stored, slot))
-            elif stored.digest_follows:
-                if self.is_deferred(actor):
-                    self._deferred_digest = None
-                elif not self._begin_background_digest(actor, measures_size=False):
-                    with old_array_digests() if self.format < FORMAT_WITH_CALLS else nullcontext():
-                        own = state_digest(digest)
-                    self._deferred_digest = DeferredDigest(own, actor, self.verifier.differences.get(actor))
-            elif stored.state and not self.is_deferred(actor):
-                self.verifier.check_digest(actor, stored, digest, slot)
+            self.compare_with(request, stored)
         return b""
+
+    def compare_with(self, audit: Audit, stored: Outcome) -> None:
+        """Compare an actor's state with the digest in an audit's outcome, or begin to."""
+        actor, slot = audit.actor_id, self._slot
+        if self.is_deferred(actor):
+            self._drop_digests((actor,))
+            self.verifier.forget_calls((actor,))  # they are compared when the deferred commands are executed
+            self.defer_digest(audit, stored)
+        elif audit.wants == DIGEST_RESULT:
+            if (deferred := self._deferred_digest) is not None and deferred.actor == actor:
+                self._begin_comparison(Comparison(deferred, stored, slot))
+        elif stored.digest_follows:
+            self._begin_digest(audit)
+        elif stored.state:
+            earlier = self.verifier.differences.get(actor)
+            is_equal = self.verifier.check_digest(actor, stored, partial(self.state_digest, (actor,), True), slot)
+            if audit.wants == COMPARE:
+                self._give_verdict(actor, Compared(slot, is_equal), earlier)
+
+    def _give_verdict(self, actor: str, verdict: Compared, earlier: Difference | None) -> None:
+        if not verdict.is_equal:
+            if earlier is not None and not earlier.is_disputed:  # this replay is known to be the wrong one
+                return
+            self.verifier.dispute(actor, self._slot)
+        self._compared[actor] = verdict
+
+    def _begin_digest(self, audit: Audit) -> None:
+        actor = audit.actor_id
+        self.verifier.begin_digest(actor, self._slot)
+        if not self._begin_background_digest(audit, measures_size=False):
+            with old_array_digests() if self.format < FORMAT_WITH_CALLS else nullcontext():
+                own = state_digest(partial(self.state_digest, (actor,), True))
+            self._deferred_digest = DeferredDigest(own, audit, self._slot, self.verifier.differences.get(actor))
 
     def _begin_comparison(self, comparison: Comparison) -> None:
         own = comparison.own
@@ -315,7 +345,7 @@ class Follower(Sessions, ABC):
         if comparison.expected.audited_size:
             self.adopt_size(own.size_mark, comparison.expected.audited_size)
         # With a difference that only this digest can clear, this replica could not lead anyway.
-        self._compare_deferred_digest(waits=own.difference is not None)
+        self._compare_deferred_digest(waits=own.difference is not None or own.is_awaited)
 
     def _compare_deferred_digest(self, waits: bool = False) -> None:
         """Finish the pending comparison, if this replica's digest is ready or it ``waits`` for that."""
@@ -326,8 +356,10 @@ class Follower(Sessions, ABC):
         self._comparison = None
         if own and own != stored.state:
             self.verifier.check_digest(deferred.actor, stored, lambda: own, slot)
-        elif own and deferred.difference is not None:
-            self.verifier.confirm_varying(deferred.actor, deferred.difference)
+        elif own:
+            self.verifier.confirm_digest(deferred.actor, deferred.slot, deferred.difference)
+        if own and deferred.is_awaited:
+            self._give_verdict(deferred.actor, Compared(deferred.slot, own == stored.state), deferred.difference)
 
     def _is_digesting(self, actor: str) -> bool:
         return self._deferred_digest is not None and self._deferred_digest.actor == actor
@@ -339,13 +371,15 @@ class Follower(Sessions, ABC):
         if self._comparison is not None and self._comparison.own.actor in actors:
             self._comparison = None
 
-    def _begin_background_digest(self, actor: str, measures_size: bool) -> bool:
-        """Start a digest of an actor in the background. Return False if it must be computed here."""
+    def _begin_background_digest(self, audit: Audit, measures_size: bool) -> bool:
+        """Start an audit's digest in the background. Return False if it must be computed here."""
+        actor = audit.actor_id
         has_failed = self._background_digest_failed
         self._background_digest_failed = False
         call = None if has_failed else self.digest_in_background(actor, measures_size)
         if call is not None:
-            self._deferred_digest = DeferredDigest(call, actor, self.verifier.differences.get(actor), self.size_mark())
+            difference = self.verifier.differences.get(actor)
+            self._deferred_digest = DeferredDigest(call, audit, self._slot, difference, self.size_mark())
         return call is not None
 
     def _result_of(self, deferred: DeferredDigest) -> int:
@@ -413,8 +447,11 @@ class Follower(Sessions, ABC):
         verifier = self.verifier
         slot = previous.slot if self._unchecked else self._awaited_slot
         failed = self._failed_trials()
-        if verifier.differences or failed or slot > previous.slot or len(verifier.varying) > len(previous.varying):
-            return Report(slot, dict(verifier.differences), (*verifier.varying,), (*failed,))
+        if self._compared:
+            self._compared = {key: each for key, each in self._compared.items() if each != previous.compared.get(key)}
+        has_news = self._compared or slot > previous.slot or len(verifier.varying) > len(previous.varying)
+        if verifier.differences or failed or has_news:
+            return Report(slot, dict(verifier.differences), (*verifier.varying,), (*failed,), dict(self._compared))
         return None
 
     def on_installed(self, slot: int) -> None:

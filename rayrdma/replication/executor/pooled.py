@@ -11,10 +11,12 @@ from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import Any
 
+import msgspec
+
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.blobs.records import encode_record, record_decoder
-from rayrdma.replication.consensus.entries import Command, MemorySet, Outcome
+from rayrdma.replication.consensus.entries import DIGEST_RESULT, Audit, Command, MemorySet, Outcome
 from rayrdma.replication.consensus.interface import (
     ACCEPT_STATE,
     CLASS_VERSION,
@@ -98,6 +100,7 @@ class PoolExecutor(Executor):
         self._limit = 0  # until the first batch brings the real limit, assume that there is no memory for a move
         self._read_checks = ReadChecks(self._fork)
         self._replayed_moment: Moment | None = None
+        self._audited = "", 0  # the deferred member that was last audited, and how many commands it had deferred
         pool.on_removed = self._forget_member
         pool.guard = self
         pool.in_background = self._fork
@@ -227,6 +230,20 @@ class PoolExecutor(Executor):
             known = read_outcomes(record.outcomes)
             record.outcomes = ENCODE([*known, *[None] * (len(record.deferred) - len(known) - 1), outcome])
         return True
+
+    def defer_digest(self, request: Audit, stored: Outcome) -> None:
+        if (record := self._pool.records.get(request.actor_id)) is None:
+            return
+        if request.wants != DIGEST_RESULT:
+            self._audited = record.origin, len(record.deferred)
+        actor, count = self._audited
+        known = read_outcomes(record.outcomes)
+        # A read has no outcome, and changes nothing.
+        writes = [(index, each) for index, each in enumerate(known[:count]) if each is not None]
+        if writes and actor == record.origin and stored.state and stored.format == writes[-1][1].format:
+            index, last = writes[-1]
+            known[index] = msgspec.structs.replace(last, state=stored.state)
+            record.outcomes = ENCODE(known)
 
     def state_digest(self, actors: Actors, with_primitives: bool) -> int:
         pool = self._pool

@@ -6,17 +6,20 @@ A restore verifies commands exactly as a follower does: see `rayrdma.replication
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import NamedTuple
 
 import msgspec
 
 from rayrdma.model.regions import Record
 from rayrdma.replication.blobs.records import record_decoder
-from rayrdma.replication.consensus.entries import Batch, Command, Outcome, read_batch
+from rayrdma.replication.consensus.entries import COMPARE, Audit, Batch, Command, Outcome, read_batch
 from rayrdma.replication.consensus.formats import UNNUMBERED, check_format, command_format
 from rayrdma.replication.consensus.outages import Outages
-from rayrdma.replication.executor.follower import Follower
+from rayrdma.replication.executor.auditor import Auditor
+from rayrdma.replication.state_machine.outcomes import state_digest
+from rayrdma.version import DIGEST_FORMAT
 
 
 class StoredBatch(Record, frozen=True):
@@ -60,7 +63,7 @@ def read_stored_batch(data: bytes) -> DecodedBatch:
 class Replay:
     """Applies stored batches, and reports how they differ from the acknowledged execution."""
 
-    def __init__(self, sessions: Follower) -> None:
+    def __init__(self, sessions: Auditor) -> None:
         self._sessions = sessions
 
     def apply(self, slot: int, batch: Batch, batch_format: int) -> None:
@@ -88,6 +91,18 @@ class Replay:
         commands = (request for request in batch.requests if isinstance(request, Command))
         calls = filter(None, (self._sessions.describe(each.method, each.arguments) for each in commands))
         return " or ".join([*dict.fromkeys(self._sessions.call_label(*call) for call in calls)][:3]) or "a call"
+
+    def unconfirmed_digests(self) -> dict[str, int]:
+        """Return the digest of each of the user's actors that has replayed calls since it last matched one."""
+        sessions = self._sessions
+        actors = filter(sessions.is_user_actor, sessions.verifier.undigested())
+        digests = {actor: state_digest(partial(sessions.state_digest, (actor,), True)) for actor in actors}
+        return {actor: digest for actor, digest in digests.items() if digest}
+
+    def compare(self, digests: Mapping[str, int]) -> None:
+        """Record a difference for each actor whose state is not the one that another replay has found (E9)."""
+        for actor, digest in digests.items():
+            self._sessions.compare_with(Audit(actor, COMPARE), Outcome(state=digest, format=DIGEST_FORMAT))
 
     def differences(self) -> dict[str, str]:
         """Return a description of each actor's first unresolved difference, by actor id."""

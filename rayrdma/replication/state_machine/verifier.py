@@ -37,6 +37,7 @@ class Difference(Record, frozen=True):
         varying: the methods that have returned other results, if nothing else differs and no digest has been compared
             since. The state may then be right.
         culprits: the methods that were in ``varying`` until the state turned out to differ.
+        is_disputed: whether the state differs from another replay, and not from the original execution.
     """
 
     text: str
@@ -44,6 +45,7 @@ class Difference(Record, frozen=True):
     suspects: tuple[MethodNames, ...]
     varying: tuple[MethodNames, ...] = ()
     culprits: tuple[MethodNames, ...] = ()
+    is_disputed: bool = False
 
 
 class Replayed(NamedTuple):
@@ -76,7 +78,9 @@ class Verifier:
         self.differences: dict[str, Difference] = {}
         self.varying: dict[MethodNames, None] = {}
         self.exempt: set[MethodNames] = set()
-        self._undigested: dict[str, dict[MethodNames, None]] = {}
+        # The commands that each actor has replayed since it last matched a digest. A value is the slot of the audit
+        # whose digest, which is still being computed, covers all of those calls.
+        self._undigested: dict[str, dict[MethodNames, int | None]] = {}
 
     def record_call(self, actors: Sequence[str], names: MethodNames) -> None:
         """Record that a command has run on some actors, which makes it a suspect until their next digest.
@@ -84,8 +88,8 @@ class Verifier:
         A transaction can carry a difference from one actor to the others, so they all get each other's suspects.
         """
         if len(actors) > 1:
-            suspects = dict.fromkeys(each for actor in actors for each in self._suspects(actor))
-            self._undigested |= {actor: suspects.copy() for actor in actors}
+            suspects = [each for actor in actors for each in self._suspects(actor)]
+            self._undigested |= {actor: dict.fromkeys(suspects) for actor in actors}
         for actor in actors:
             self._undigested.setdefault(actor, {})[names] = None
 
@@ -140,29 +144,50 @@ class Verifier:
         self.record_call(actors, names)
         self._add(text, slot, actors, names)
 
-    def check_digest(self, actor: str, stored: Outcome, state: StateDigester, slot: int) -> None:
-        """Compare an actor's state with the digest that an `Audit` has logged."""
+    def check_digest(self, actor: str, stored: Outcome, state: StateDigester, slot: int) -> bool:
+        """Compare an actor's state with the digest that an `Audit` has logged. Return False if they differ."""
         if stored.format != DIGEST_FORMAT:
-            return None
+            return True
         if has_digest(state, stored.state):
-            return self._confirm((actor,))
+            self._confirm((actor,))
+            return True
         suspects = " or ".join([*dict.fromkeys(name for each in self._undigested.get(actor, ()) for name in each)][:5])
         self._add(f"replaying {suspects or 'a call'} produces a different state than it did originally", slot, (actor,))
+        return False
 
-    def confirm_varying(self, actor: str, earlier: Difference) -> None:
-        """Record that an actor's state matched a digest at a time when its difference was ``earlier``.
+    def dispute(self, actor: str, slot: int, suspects: Iterable[MethodNames] = ()) -> None:
+        """Record that two replays of an actor have differed, so that no replica is known to have its state (E9)."""
+        suspects = (*dict.fromkeys((*suspects, *self._suspects(actor))),)
+        methods = " or ".join([*dict.fromkeys(name for each in suspects for name in each)][:5])
+        text = f"two replays of {methods or 'a call'} produce different states"
+        self.differences[actor] = Difference(text, slot, suspects, is_disputed=True)
+
+    def begin_digest(self, actor: str, slot: int) -> None:
+        """Record that the audit in a slot takes a digest, which `confirm_digest` will later report as matched."""
+        calls = self._undigested.get(actor, {})
+        calls |= {names: slot for names, covered_at in calls.items() if covered_at is None}
+
+    def confirm_digest(self, actor: str, slot: int, earlier: Difference | None) -> None:
+        """Record that an actor's state matched a digest in a slot at which its difference was ``earlier``.
 
         That says nothing about the commands since then. They remain suspects, and what they have added still counts.
         """
-        self.varying |= dict.fromkeys(earlier.varying)
-        if earlier.varying and self.differences.get(actor) == earlier:
-            del self.differences[actor]
+        if earlier is not None:
+            self.varying |= dict.fromkeys(earlier.varying)
+            if earlier.varying and self.differences.get(actor) == earlier:
+                del self.differences[actor]
+        calls = self._undigested.pop(actor, {})
+        if later := {names: at for names, at in calls.items() if at is None or at > slot}:
+            self._undigested[actor] = later
 
-    def take_undigested(self) -> list[str]:
-        """Return and forget the actors that have changed since they last matched a digest."""
-        undigested = self._undigested
-        self._undigested = {}
-        return [*undigested]
+    def undigested(self) -> dict[str, tuple[MethodNames, ...]]:
+        """Return the commands that each actor without a known difference has replayed since it matched a digest."""
+        return {actor: (*calls,) for actor, calls in self._undigested.items() if actor not in self.differences}
+
+    def forget_calls(self, actors: Iterable[str]) -> None:
+        """Stop counting the commands that some actors have replayed so far as suspects."""
+        for actor in actors:
+            self._undigested.pop(actor, None)
 
     def _add(
         self, text: str, slot: int, actors: Sequence[str], names: MethodNames = (), may_vary: bool = False

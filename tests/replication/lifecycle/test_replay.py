@@ -47,6 +47,9 @@ class Ledger:
     def ignore(self, padding):
         pass
 
+    def outgrow_tiny(self):
+        self.rows.append(bytes(2000))
+
 
 def gone():
     raise AttributeError("gone")
@@ -95,7 +98,7 @@ CASES = [
     ([SHOW], int, str, False, "Ledger.show returns '', but it returned 0"),
     ([KEEP], int, str, True, "Ledger.keep produces a different state"),
     ([("ignore", bytes(LARGE_BYTES)), KEEP], int, str, True, "Ledger.keep produces a different state"),
-    ([*SAMPLED_CALLS, ("ignore", bytes(LARGE_BYTES)), KEEP], int, str, True, "Ledger.keep produces"),
+    ([("outgrow_tiny",), *SAMPLED_CALLS, ("ignore", bytes(LARGE_BYTES)), KEEP], int, str, True, "Ledger.keep produces"),
     ([MESSAGE], int, gone, False, "a message to Ledger.keep raises AttributeError: gone, but it succeeded"),
     ([KEEP, SHOW], gone, gone, True, None),
     ([SHOW], lambda: {1, 9}, lambda: {9, 1}, False, None),

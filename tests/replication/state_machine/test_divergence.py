@@ -144,7 +144,7 @@ def test_a_transaction_is_not_the_only_suspect_for_a_difference_that_it_spreads(
     verifier.record_call(["a"], faulty)
     if is_known:
         verifier.check_digest("a", Outcome(state=1, format=DIGEST_FORMAT), lambda: 2, 1)
-        verifier.take_undigested()
+        verifier.forget_calls(["a"])
     verifier.record_call(["a", "b"], transfer)
     verifier.check_digest("b", Outcome(state=1, format=DIGEST_FORMAT), lambda: 2, 2)
     assert verifier.differences["b"].suspects == (faulty, transfer)
