@@ -19,6 +19,11 @@ _NFS_UNCACHED = [{"noac"}, {"acregmax=0", "acdirmax=0"}]
 _SMB_UNCACHED = [{"actimeo=0"}, {"acregmax=0", "acdirmax=0"}]
 UNCACHED_OPTIONS = {"nfs": _NFS_UNCACHED, "nfs4": _NFS_UNCACHED, "cifs": _SMB_UNCACHED, "smb3": _SMB_UNCACHED}
 """For each type of file system, the ways in which the kernel lists a mount that has ``actimeo=0``."""
+COHERENT_FUSE = frozenset(
+    f"fuse.{name}" for name in ("bindfs", "ceph-fuse", "encfs", "fuse-overlayfs", "gocryptfs", "grpcfuse", "mergerfs")
+)
+"""The FUSE drivers that serve one host's disk, or keep their caches coherent. Any other may cache listings, as s3fs and
+gcsfuse do, and the mount table does not show a driver's own options."""
 
 
 def check_mount(actor_path: str) -> None:
@@ -26,6 +31,11 @@ def check_mount(actor_path: str) -> None:
     if (directory := local_path(actor_path)) is None:
         return
     point, kind, options = _mount_of(Path(os.path.realpath(directory)))
+    if kind.partition(".")[0] == "fuse" and kind not in COHERENT_FUSE:
+        raise EnvironmentProblem(
+            f"{storage_path_of(actor_path)} is on {kind}, which may cache listings, so two clusters could own one "
+            "actor; use the bucket's own URI, such as s3://bucket/prefix, or copy the directory to a disk or to NFS"
+        )
     if kind in UNCACHED_OPTIONS and not any(each <= options for each in UNCACHED_OPTIONS[kind]):
         raise EnvironmentProblem(
             f"{storage_path_of(actor_path)} is on {kind}, which caches listings, so two clusters could own one actor; "

@@ -52,3 +52,17 @@ def test_every_node_needs_an_uncached_mount(shared, mount, kind, options):
     mount(kind, "rw")
     with pytest.raises(CodeUnavailable, match=REMEDY):
         check_storage_is_shared(storage)
+
+
+@pytest.mark.parametrize("kind", ["fuse.s3fs", "fuse.gcsfuse", "fuse.rclone", "fuse.sshfs", "fuse"])
+def test_a_fuse_mount_is_refused(shared, mount, kind):
+    mount(kind, "rw,user_id=0")
+    with pytest.raises(EnvironmentProblem, match=rf"is on {kind}, [^\n]*; use the bucket's own URI"):
+        begin(spec_of(shared))
+    assert not [*shared.iterdir()]
+
+
+@pytest.mark.parametrize("kind", ["fuse.fuse-overlayfs", "fuseblk"])
+def test_a_local_disk_behind_fuse_is_accepted(shared, mount, kind):
+    mount(kind, "rw,user_id=0")
+    begin(spec_of(shared))
