@@ -135,7 +135,7 @@ def hides_stored_actor(ref: ActorRef, wanted: Storage) -> bool:
 
 
 def _has_member(stored_pool: str, location: str, member: Storage) -> bool:
-    # Prefer the running pool, because reading a stored one takes a replay.
+    # Prefer the running pool, because a stored one has to be read whole.
     with contextlib.suppress(ValueError, *POOL_GONE_ERRORS):
         running = find_running_actor(pool_ray_name(stored_pool.removeprefix(POOL_NAME_PREFIX), member))
         return find_in_pool(pool_of(running), member.name, member.name) is not None

@@ -23,6 +23,7 @@ from rayrdma.actors.replicated.persistence.interrupted_moves import (
     read_current_members,
     was_stopped,
 )
+from rayrdma.actors.replicated.persistence.pool_listing import list_members
 from rayrdma.actors.replicated.persistence.pool_replay import (
     POOL_NAME_PATTERN,
     POOL_NAME_PREFIX,
@@ -30,7 +31,6 @@ from rayrdma.actors.replicated.persistence.pool_replay import (
     call_on_stored_pool,
     format_name_list,
     is_stored,
-    member_classes,
     member_load_errors,
     read_member_classes,
     read_stored_state,
@@ -158,7 +158,7 @@ def _check_members(path: str, stored: StoredState) -> dict[str, tuple[str, str]]
     If the pool as a whole cannot be opened, its error is under the empty name.
     """
     try:
-        return read_current_members(path, stored, member_load_errors, is_check=True)
+        return read_current_members(path, stored, member_load_errors)
     except EnvironmentProblem as error:
         names = list_current_members(path, stored)
         return {
@@ -180,7 +180,7 @@ def stored_actor_names(storage_path: str) -> list[str]:
 
 def _current_member_names(path: str) -> list[str]:
     stored = read_stored_state(path)
-    return [] if stored is None else [*read_current_members(path, stored, member_classes, verify=False)]
+    return [] if stored is None else [*list_current_members(path, stored)]
 
 
 def back_up(storage_path: str, name: str, file: Path, at: float | None = None, force: bool = False) -> None:
@@ -272,12 +272,15 @@ def _pooled_backup(storage_path: str, name: str, at: float | None) -> Backup | N
         if pool is None:
             continue
         description, stored = pool
-        found = call_on_stored_pool(path, stored, partial(as_stand_alone, name=name, settings=description.settings))
-        if found is None:
+        record = next((each for each in list_members(stored) if each.name == name), None)
+        if record is None or (record.leaves and was_stopped(actor_path_of(storage_path, name), record.origin)):
             continue
-        # A stopped actor's record is obsolete only if it is frozen, which takes a second replay to find out.
-        is_stopped = was_stopped(actor_path_of(storage_path, name), found[1].origin)
-        if not is_stopped or name in read_current_members(path, stored, member_classes, verify=False):
+        convert = partial(as_stand_alone, name=name, settings=description.settings)
+        try:
+            found = call_on_stored_pool(path, stored, convert)
+        except EnvironmentProblem as error:  # a pool's backup needs neither a replay nor the network
+            raise EnvironmentProblem(f"{error}; back up its pool, which `rayrdma ls` lists") from error
+        if found is not None:
             about = msgspec.structs.replace(
                 found[0], hash_seed=description.hash_seed, environment=description.environment
             )
@@ -344,9 +347,7 @@ def _check_pool_names_unused(storage_path: str, name: str, backup: Backup) -> No
         raise UsageError(
             f"a pool's name must be {POOL_NAME_PREFIX!r} plus up to 60 letters, digits and hyphens, not {name!r}"
         )
-    members = call_on_stored_pool(
-        name, StoredState(0, backup.slot, encode_record(backup.snapshot), (), {}), member_classes, verify=False
-    )
+    members = [each.name for each in list_members(StoredState(0, backup.slot, encode_record(backup.snapshot), (), {}))]
     others = {
         each for pool, path in stored_pools(storage_path).items() if pool != name for each in read_member_classes(path)
     }

@@ -103,15 +103,9 @@ def delete_stored_copy(name: str, path: str, actor_id: str) -> None:
         run_storage_steps(files, steps)
 
 
-def read_current_members(
-    pool_path: str,
-    stored: StoredState,
-    read: Callable[[Pool], dict[str, T]],
-    verify: bool = True,
-    is_check: bool = False,
-) -> dict[str, T]:
+def read_current_members(pool_path: str, stored: StoredState, read: Callable[[Pool], dict[str, T]]) -> dict[str, T]:
     """Call `call_on_stored_pool` for a result by actor name, and omit the actors that have already left the pool."""
-    frozen, members = call_on_stored_pool(pool_path, stored, partial(_with_frozen_ids, read), verify, is_check)
+    frozen, members = call_on_stored_pool(pool_path, stored, partial(_with_frozen_ids, read))
     return _without_departed(pool_path, frozen, members)
 
 

@@ -1,4 +1,4 @@
-"""Takes the network and open files away from the subprocess of ``rayrdma ls --check``, so that it repeats no effect.
+"""Takes the network and open files away from the replay of a check or a backup, so that it repeats no effect.
 
 A method that is known to have an effect is never replayed. But the leader cannot see every effect, such as that of a
 database driver in C, so the kernel has to refuse them. Modules are imported first, because they may connect.

@@ -27,6 +27,7 @@ from rayrdma.actors.replicated.code.cross_version import (
 from rayrdma.actors.replicated.code.importer import BundleImporter, make_pool_class_loader
 from rayrdma.actors.replicated.common.subprocess_call import StepAborted, begin_step, call_in_subprocess
 from rayrdma.actors.replicated.persistence.isolation import as_check, isolate_if_checking
+from rayrdma.actors.replicated.persistence.pool_listing import list_members
 from rayrdma.actors.replicated.persistence.records import (
     PYTHON_VERSION,
     Description,
@@ -106,21 +107,15 @@ def read_stored_state(path: str) -> StoredState | None:
     return run_storage_steps(files, read_latest_state(sorted(files.execute(Epochs()), reverse=True)))
 
 
-def call_on_stored_pool(
-    path: str, stored: StoredState, function: Callable[[Pool], T], verify: bool = True, is_check: bool = False
-) -> T:
+def call_on_stored_pool(path: str, stored: StoredState, function: Callable[[Pool], T]) -> T:
     """Replay a stored pool in a subprocess, call ``function`` on the pool there, and return the result.
 
-    Args:
-        verify: whether to check the replay against the acknowledged calls. Pass False if the function depends only on
-            which actors exist, and not on their states.
-        is_check: as in `replay_in_subprocess`.
+    The pool's own restore replays the same calls, so this replay has no network, and repeats no effect.
+
     Raises:
         EnvironmentProblem: the pool cannot be opened on this host.
     """
-    on_pool = partial(_with_pool, function, stored, _pool_name(path), verify)
-    if is_check:
-        on_pool = partial(as_check, on_pool)
+    on_pool = partial(as_check, partial(_with_pool, function, stored, _pool_name(path)))
     try:
         snapshot = read_snapshot(stored.state)
         call = partial(call_in_subprocess, hash_seed=snapshot.hash_seed, optimize=snapshot.optimize)
@@ -137,8 +132,8 @@ def _pool_name(path: str) -> str:
 
 
 @tolerating_resources()
-def _with_pool(function: Callable[[Pool], T], stored: StoredState, name: str, verify: bool) -> tuple[T]:
-    pool, _ = _replay_and_verify(stored, name) if verify else _replay_batches(stored)
+def _with_pool(function: Callable[[Pool], T], stored: StoredState, name: str) -> tuple[T]:
+    pool, _ = _replay_and_verify(stored, name)
     begin_step(LOADING_STEP, STEP_TIMEOUT_S)
     try:
         return (function(pool),)
@@ -153,9 +148,9 @@ def format_name_list(names: Iterable[str]) -> str:
 
 
 def read_member_classes(path: str) -> dict[str, str]:
-    """Return the class name of each actor in a stored pool, by actor name."""
+    """Return the class name of each actor in a stored pool, by actor name. No stored code runs."""
     stored = read_stored_state(path)
-    return {} if stored is None else call_on_stored_pool(path, stored, member_classes, verify=False)
+    return {} if stored is None else {record.name: record.kind for record in list_members(stored)}
 
 
 def cached_member_classes(path: str) -> dict[str, str]:
@@ -171,11 +166,6 @@ def cached_member_classes(path: str) -> dict[str, str]:
             return names
     _member_name_cache[path] = (epochs, heartbeat), monotonic(), (names := read_member_classes(path))
     return names
-
-
-def member_classes(pool: Pool) -> dict[str, str]:
-    """Return the class name of each actor in a pool, by actor name."""
-    return {record.name: record.kind for record in pool.records.values()}
 
 
 def member_load_errors(pool: Pool) -> dict[str, tuple[str, str]]:
@@ -380,7 +370,7 @@ def as_stand_alone(pool: Pool, name: str, settings: Settings | None) -> tuple[De
     try:
         member = pool.load_member(record.origin)
     except ReplayDiffers as error:
-        raise EnvironmentProblem(f"{error.difference}; back up its pool, which `rayrdma ls` lists") from error
+        raise EnvironmentProblem(str(error.difference)) from error
     assert member is not None
     member.use_modules()
     first = join_snapshot(b"", member.pickled_state(), member.outbox.snapshot())

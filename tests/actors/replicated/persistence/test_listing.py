@@ -10,11 +10,12 @@ import pytest
 
 import rayrdma
 from rayrdma.actors.replicated.common.subprocess_call import call_in_subprocess
-from rayrdma.actors.replicated.persistence import backups
+from rayrdma.actors.replicated.persistence import backups, isolation, pool_replay
 from rayrdma.actors.replicated.persistence.isolation import as_check, isolate_if_checking
 from rayrdma.cli import main
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.storage.paths import list_actor_paths
+from tests.simulated import restart_cluster
 
 
 class Ledger:
@@ -41,6 +42,22 @@ def test_a_listing_finds_the_members_of_a_pool_and_loads_no_actor(world, monkeyp
         (each.name, each.trouble) for place in list_actor_paths(path) for each in backups._check_stored_actor(place)
     ]
     assert sorted(found) == [("alone", ""), ("kept", ""), ("rayrdma.pool.books", ""), ("table", "")]
+
+
+def test_only_the_backup_of_a_member_replays_its_pool_and_does_so_as_a_check(world, monkeypatch, tmp_path):
+    path, replays = str(world.disk.path), []
+    for name in "first", "second":
+        rayrdma.replicated(Ledger).options(name=name, pool=f"{name}-pool", storage_path=path).remote().insert(1)
+    restart_cluster(world)
+    monkeypatch.setattr(pool_replay, "isolate_if_checking", lambda _: replays.append("replay"))
+    monkeypatch.setattr(isolation, "is_child", lambda: replays.append("check"))
+    with pytest.raises(ValueError, match="absent"):
+        rayrdma.get_actor("absent", storage_path=path)
+    rayrdma.replicated(Ledger).options(name="new", storage_path=path).remote()
+    assert replays == []
+    backups.back_up(path, "second", tmp_path / "backup")
+    backups.restore(path, "copy", tmp_path / "backup")
+    assert replays == ["check", "replay"]
 
 
 def send_from_a_check(address):
