@@ -34,7 +34,7 @@ from rayrdma.actors.replicated.code.class_inspection import Returns, check_metho
 from rayrdma.actors.replicated.code.importer import hosted_actors
 from rayrdma.actors.replicated.code.ray_guard import SkippedCall
 from rayrdma.actors.replicated.code.shipped_modules import absent_actors, imports_for_actor, running_imports
-from rayrdma.actors.replicated.directory.children import read_children, store_children
+from rayrdma.actors.replicated.directory.deletion import delete_orphans, parents_in
 from rayrdma.actors.replicated.directory.durability import require_any_storage
 from rayrdma.actors.replicated.directory.history import protect_history
 from rayrdma.actors.replicated.directory.killing import end_actor, keeps_data
@@ -54,7 +54,7 @@ from rayrdma.actors.replicated.outside.context import outside_method
 from rayrdma.actors.replicated.outside.step_context import forbid_own_actor
 from rayrdma.actors.replicated.persistence.pool_replay import POOL_NAME_PREFIX
 from rayrdma.actors.replicated.services.destinations import NAMED_BY_HANDLE
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, OwnedElsewhere
+from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
 from rayrdma.actors.replicated.spec.arguments import pack_checked_arguments
 from rayrdma.actors.replicated.spec.names import NAMESPACE_SEPARATOR, check_actor_name
 from rayrdma.actors.replicated.spec.ray_options import check_call_options
@@ -266,26 +266,15 @@ class Handle(Generic[T_co]):
                 is_moving = bool(router.ref.method_suffix)
         if keep_history:
             protect_history(router.ref)
+        ref = router.ref
+        parents = run_in_cluster(parents_in, ref.name, ref.spec) if can_restore(ref) and not keep_history else []
         router.ref.stop(is_graceful=not keep_history)  # an actor that is rolled back does not end
         if is_moving:
             stop_stand_alone_copy(router.ref)
         withdraw_proxy(router.ref)
-        return None if keep_history else _delete_children(router.ref)
-
-
-def _delete_children(parent: ActorRef) -> None:
-    """Delete the unnamed actors that the constructor of a deleted actor has created."""
-    spec, address = parent.spec, receiver_of(parent)
-    if spec.is_primitive or not can_restore(parent) or not (children := run_in_cluster(read_children, address)):
-        return
-    # A stop does not reach an actor that another cluster has taken over, and that one still needs its children.
-    with contextlib.suppress(OwnedElsewhere):
-        if run_in_cluster(find_receiver, address, spec) is not None:
-            return
-        for child in children:
-            if (ref := run_in_cluster(find_receiver, child, spec)) is not None:
-                Handle.stop(Handle(ref), delete=True)
-        run_in_cluster(store_children, address, [])
+        for parent in parents:
+            run_in_cluster(delete_orphans, find_receiver, parent, ref.spec)
+        return None
 
 
 class DeferredHandle(Handle):

@@ -125,14 +125,11 @@ class NewActor:
             NEW_ACTOR.reset(token)
             _PARENT.reset(parent_token)
 
-    def stop_unstored_children(self) -> None:
-        """Stop the children without storage of an actor whose creation was refused."""
-        for child in self.unstored_children:
-            with suppress(EnvironmentProblem):  # the refusal is the error to raise
-                Handle.stop(child)
-
     def delete_children(self) -> None:
         """Delete the children of an actor that will never exist."""
+        while self.unstored_children:
+            with suppress(EnvironmentProblem):  # the creation's own error is the one to raise
+                Handle.stop(self.unstored_children.pop())
         try:
             for child in self.children:
                 Handle.stop(child, delete=True)

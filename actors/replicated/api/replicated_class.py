@@ -59,7 +59,6 @@ from rayrdma.actors.replicated.directory.create import (
     create_stand_alone,
     find_in_known_pool,
 )
-from rayrdma.actors.replicated.directory.durability import DurabilityMismatch
 from rayrdma.actors.replicated.directory.existing import check_not_constructing, construction_lock, find_existing
 from rayrdma.actors.replicated.directory.lookup import build_actor_spec
 from rayrdma.actors.replicated.directory.name_lock import ConstructionLock
@@ -417,10 +416,8 @@ class ReplicatedClass(ClassStandIn[T_co]):
         try:
             handle = self._construct_and_create(new, run, name, space, actor_id, storage, lock)
         # These errors are refusals. After any other, the actor may be stored already, and so needs its children.
-        except ValueError as refusal:
+        except ValueError:
             new.delete_children()
-            if isinstance(refusal, DurabilityMismatch):
-                new.stop_unstored_children()
             raise
         if handle._origin != actor_id:  # another creator has won
             new.delete_children()

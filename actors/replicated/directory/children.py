@@ -7,7 +7,7 @@ the backups, because a copy of the parent under another name must not delete the
 from __future__ import annotations
 
 import secrets
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 import msgspec
 
@@ -16,7 +16,7 @@ from rayrdma.model.regions import ENCODE
 from rayrdma.replication.state_machine.outbox_records import Receiver
 from rayrdma.storage.files import open_storage_files
 from rayrdma.storage.operations import Delete, Get, Put
-from rayrdma.storage.paths import actor_path_of
+from rayrdma.storage.paths import actor_path_of, existing_sibling_paths, storage_path_of
 
 CHILD_NAME_PREFIX = "rayrdma.child."
 CHILD_NAME_BYTES = 8
@@ -43,6 +43,17 @@ def read_children(parent: Receiver) -> list[Receiver]:
     """Return what `store_children` has stored. A damaged file counts as empty, which only leaves the children."""
     pieces = open_storage_files(actor_path_of(parent.storage_path, parent.name)).execute(Get(_file_name(parent)))
     return msgspec.msgpack.decode(pieces[0], type=list[Receiver]) if pieces and pieces[0] else []
+
+
+def possible_parents(place: str, actors: Mapping[str, str]) -> list[Receiver]:
+    """Return those of some actors that may have children, at the cost of a single listing.
+
+    Args:
+        place: the path of any actor or pool in their storage path.
+        actors: their full names, by actor id.
+    """
+    with_files, path = existing_sibling_paths(place, actors.values()), storage_path_of(place)
+    return [Receiver(name, actor_id, path) for actor_id, name in actors.items() if name in with_files]
 
 
 def _file_name(parent: Receiver) -> str:

@@ -23,6 +23,7 @@ from rayrdma.actors.ray_support.nodes import actor_names, this_job
 from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef, find_global_actor, find_running_actor
 from rayrdma.actors.replicated.caller.refs.pooled_ref import POOLED_ACTOR_ID_DIGITS, PooledRef, PoolRef, pool_of
 from rayrdma.actors.replicated.code.bundle import NO_CODE, ClassCode
+from rayrdma.actors.replicated.directory.deletion import delete_children_of_expired
 from rayrdma.actors.replicated.directory.durability import (
     DurabilityMismatch,
     check_found,
@@ -491,6 +492,10 @@ class ClusterDirectory:
     ) -> OutboxDispatcher:
         """Start the outbox dispatcher of a replica."""
         return OutboxDispatcher(find_receiver, outboxes, calls, log_directory, spec)
+
+    def delete_children(self, spec: ActorSpec, names: dict[str, str]) -> None:
+        """Delete the unnamed children of those among some actors that have expired."""
+        delete_children_of_expired(find_receiver, spec, names)
 
     def wait_for_moving_caller(self, actor_id: str) -> None:
         """Return once no live caller is moving this member out of its pool."""

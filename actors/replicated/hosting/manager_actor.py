@@ -236,7 +236,7 @@ class ActorManager(Gateway):
             spread = partial(self._spread, SpreadPlanner(self._name, self._spec))
             self._jobs.start("spreading to more nodes", spread, SPREAD_CHECK_INTERVAL_S, SPREAD_CHECK_INTERVAL_S)
         if self._spec.ttl:
-            step = partial(check_ttl, self._spec.ttl, self._client, self._stop_and_exit)
+            step = partial(check_ttl, self._spec.ttl, self._client, partial(self._clean_up_and_exit, self._expire))
             delay_s = 0 if self._placement is None or self._restarted else CREATION_GRACE_S
             self._jobs.start("ttl check", step, TTL_RETRY_DELAY_S, delay_s)
         if self._spec.ray.ends_with_job:
@@ -474,6 +474,10 @@ class ActorManager(Gateway):
         if restart:
             self.hand_over()
         ray.kill(ray.get_runtime_context().current_actor, no_restart=not restart)
+
+    def _expire(self) -> None:
+        self._delete()
+        self._directory.delete_children(self._spec, {self._spec.origin: self._name})
 
     def _delete(self) -> None:
         forget_log(self._name, self._spec)

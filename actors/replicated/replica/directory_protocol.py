@@ -40,6 +40,9 @@ class Directory(Protocol):
     def find_receiver(self, receiver: Receiver, sender: ActorSpec) -> object:
         """Return the reference of an actor, which is restored if necessary, or None if it is gone for good."""
 
+    def delete_children(self, spec: ActorSpec, names: dict[str, str]) -> None:
+        """Delete the unnamed children of those among some actors that have expired. Their ``names`` are by actor id."""
+
     def wait_for_moving_caller(self, actor_id: str) -> None:
         """Return once no live caller is moving this member out of its pool."""
 

@@ -2,12 +2,14 @@
 
 The controller is a background job in the pool's manager. A second job runs the moves, one at a time, so that each move
 sees how much RAM the previous one has left. A large member takes calls until its turn, and for as long as its node
-lacks that RAM. There are no locks: the two jobs share only the retry schedule.
+lacks that RAM. A third job deletes the children of expired members. There are no locks: the jobs share only the retry
+schedule and a queue.
 """
 
 from __future__ import annotations
 
 import contextlib
+from collections import deque
 from collections.abc import Callable
 
 import msgspec
@@ -18,7 +20,7 @@ from rayrdma.actors.ray_support.nodes import actor_names
 from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
 from rayrdma.actors.replicated.caller.refs.pooled_ref import pool_of
 from rayrdma.actors.replicated.common import background_failures
-from rayrdma.actors.replicated.common.scheduler import Job
+from rayrdma.actors.replicated.common.scheduler import NEVER, Job
 from rayrdma.actors.replicated.node.errors import ActorStopped, MajorityLost
 from rayrdma.actors.replicated.persistence.pool_replay import read_export
 from rayrdma.actors.replicated.replica.directory_protocol import Directory
@@ -93,6 +95,8 @@ class PoolController:
         self._maintenance: Chores | None = None
         self._maintenance_due_at = 0.0
         self._mover = Job(spec.origin, MOVE_JOB, self._move_next)
+        self._expired: deque[dict[str, str]] = deque()  # the members whose children have yet to be deleted
+        self._deleter = Job(spec.origin, "deleting children", self._delete_children, MIN_MOVE_BACKOFF_S)
         self._job = Job(spec.origin, "pool maintenance", self._run_round, MAINTENANCE_INTERVAL_S)
         self._job.run_in(0)
 
@@ -117,6 +121,9 @@ class PoolController:
         removed = pool.call(REMOVE_EXPIRED, [*maintenance.expired], ended) if maintenance.expired or ended else 0
         if removed and pool.ref.spec.storage is None:
             self._free_names(maintenance.expired, are_all_removed=removed == len(maintenance.expired))
+        elif maintenance.expired and pool.ref.spec.storage is not None:
+            self._expired.append(maintenance.expired)
+            self._deleter.run_in(0)
         for actor_id in maintenance.asked:
             with contextlib.suppress(NotHere):
                 pool.call(LOCATE_MEMBER, actor_id)
@@ -131,7 +138,7 @@ class PoolController:
         }
         if self._due_move() is not None:
             self._mover.run_in(0)
-        if maintenance.members or maintenance.moved:
+        if maintenance.members or maintenance.moved or self._expired:
             self._close_at = now + EMPTY_POOL_LINGER_S
         elif now > self._close_at and pool.call(CLOSE_POOL):
             self._stop_pool()
@@ -144,6 +151,12 @@ class PoolController:
         for actor_id, name in expired.items():
             if are_all_removed or isinstance(self._pool.call(FIND_MEMBER, name, ""), bool):
                 forget_name(name, actor_id)
+
+    def _delete_children(self) -> float:
+        while self._expired:
+            self._directory.delete_children(self._pool.ref.spec, self._expired[0])
+            self._expired.popleft()
+        return NEVER
 
     def _due_move(self) -> str | None:
         retries, now = self._move_retries.copy(), monotonic()

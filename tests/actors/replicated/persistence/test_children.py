@@ -81,6 +81,22 @@ def test_unnamed_children_are_deleted_with_their_parent(world, child, pool, rest
     assert stored_names(world) == ["child"] * (child == "named")
 
 
+@pytest.mark.parametrize("pool", [None, "parents"])
+@pytest.mark.parametrize("child", CHILDREN)
+def test_unnamed_children_expire_with_their_parent(world, child, pool):
+    Keeper.options(name="parent", pool=pool, storage_path=world.disk.path, ttl=20).remote(CHILDREN[child])
+    assert len(stored_names(world)) >= 2
+    world.kernel.sleep(45)
+    assert stored_names(world) == ["child"] * (child == "named")
+
+
+@pytest.mark.parametrize("child", ["unnamed", "pooled"])
+def test_unnamed_children_are_deleted_with_their_parents_pool(world, child):
+    parent = Keeper.options(name="parent", pool="parents", storage_path=world.disk.path).remote(CHILDREN[child])
+    rayrdma.stop_actor(parent.status().pool, delete=True)
+    assert stored_names(world) == []
+
+
 @rayrdma.replicated
 class Keeper:
     def __init__(self, create):
@@ -105,10 +121,12 @@ def test_a_parent_that_may_return_keeps_its_children_and_so_does_its_deleted_cop
 
 
 @pytest.mark.parametrize("fail", [lambda: 1 / 0, lambda: (n for n in [1])], ids=["raises", "cannot be pickled"])
-def test_a_failed_creation_leaves_no_child(world, fail):
+@pytest.mark.parametrize("is_stored", [True, False])
+def test_a_failed_creation_leaves_no_child(world, fail, is_stored):
+    parent = Parent.options(name="parent", storage_path=world.disk.path if is_stored else None)
     with pytest.raises((ZeroDivisionError, rayrdma.UsageError)):
-        Parent.options(name="parent", storage_path=world.disk.path).remote(lambda: (Tally.remote(), fail()))
-    assert (stored_names(world), running_actor_names()) == ([], [])
+        parent.remote(lambda: (Tally.remote(), fail()))
+    assert (is_stored and stored_names(world), running_actor_names()) == (is_stored and [], [])
 
 
 @rayrdma.step
