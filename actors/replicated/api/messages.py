@@ -25,6 +25,7 @@ from rayrdma.actors.replicated.api.call_targets import resolve_call_target
 from rayrdma.actors.replicated.api.handle import Method
 from rayrdma.actors.replicated.directory.lookup import NamedMethod
 from rayrdma.actors.replicated.outside.handles import DurableMethod, durable_handle
+from rayrdma.actors.replicated.outside.task_variables import task_without_credentials
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.formats import FORMAT_WITH_OUTCOMES
@@ -188,7 +189,8 @@ def _build_message(
     elif isinstance(method, NamedMethod):
         receiver, name = Receiver(method.object), method.name
     elif isinstance(method, RemoteFunction):
-        receiver, callee = Receiver(method._function_name, plain=True), cloudpickle.dumps(method)
+        receiver = Receiver(method._function_name, plain=True)
+        callee = cloudpickle.dumps(task_without_credentials(method))
         _check_number_parameter(
             receiver.name, accepts_number(inspect.signature(method._function).parameters.values()), kwargs
         )

@@ -68,6 +68,7 @@ from rayrdma.actors.replicated.directory.ray_proxy import check_ray_name_is_free
 from rayrdma.actors.replicated.node.shared_credentials import hide_credentials
 from rayrdma.actors.replicated.node.transport import Transport, require_transport, validated_transport
 from rayrdma.actors.replicated.outside.context import running_machine
+from rayrdma.actors.replicated.outside.task_variables import check_no_task_credentials
 from rayrdma.actors.replicated.persistence.pool_replay import is_stored
 from rayrdma.actors.replicated.persistence.storage_config import (
     check_seconds_options,
@@ -412,6 +413,8 @@ class ReplicatedClass(ClassStandIn[T_co]):
         )
         warn_if_methods_wait(self._kind, self._settings.ray.concurrency)
         check_deadlines(self._kind)
+        if storage is not None:
+            check_no_task_credentials(self._kind)
         run = partial(construct, self._kind, args, kwargs, self._settings.ray.env_vars)
         try:
             handle = self._construct_and_create(new, run, name, space, actor_id, storage, lock)

@@ -30,6 +30,7 @@ from rayrdma.actors.replicated.common.ray_tasks import get_result
 from rayrdma.actors.replicated.directory.name_lock import UpgradeLock
 from rayrdma.actors.replicated.directory.recovery import router_for
 from rayrdma.actors.replicated.node.errors import ActorStopped
+from rayrdma.actors.replicated.outside.task_variables import check_no_task_credentials
 from rayrdma.actors.replicated.spec.limits import shape_for
 from rayrdma.actors.replicated.spec.settings import Settings
 from rayrdma.model.errors import EnvironmentProblem, UsageError, require_flags
@@ -82,6 +83,8 @@ def upgrade_actor(
         raise UsageError(f"{cls.__name__} has no public method, so {ref.name!r} could no longer be called. Add one.")
     check_supports_event_loop(cls, ref.spec.is_pool or isinstance(ref, PooledRef), ref.spec.atomic)
     check_deadlines(cls)
+    if ref.spec.storage is not None:
+        check_no_task_credentials(cls)
     options = CarryOver("", let_finish, _task_labels(restart), between_rounds=not interrupt)
     upgrade = partial(_upgrade_under_lock, cls, methods, options, timeout)
     if not ref.spec.is_pool:

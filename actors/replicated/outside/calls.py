@@ -14,6 +14,7 @@ from rayrdma.actors.replicated.outside.blocking import waits_of
 from rayrdma.actors.replicated.outside.context import running_machine, writing_machine
 from rayrdma.actors.replicated.outside.options import changed_options
 from rayrdma.actors.replicated.outside.references import DurableRef
+from rayrdma.actors.replicated.outside.task_variables import without_credentials
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.serde.early_pickles import imitating_release
 from rayrdma.replication.serde.inputs import FailedInput, dump_result, pack_with_inputs
@@ -85,12 +86,12 @@ def call_task(function: Any, args: Any = None, kwargs: Any = None, **options: An
     """Implement ``RemoteFunction._remote``."""
     defaults = function._default_options
     if function not in _pickled_functions:
-        _pickled_functions[function] = dumps((function._function, defaults))
+        _pickled_functions[function] = dumps((function._function, without_credentials(defaults)))
     changed = changed_options(function, options)
     call = OutsideCall(
         Receiver(function._function.__name__, plain=True),
         callee=_pickled_functions[function],
-        options=dumps(changed) if changed else b"",
+        options=dumps(without_credentials(changed)) if changed else b"",
         is_retried=options.get("max_retries") != 0,
     )
     count = options.get("num_returns")

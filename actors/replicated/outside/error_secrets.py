@@ -1,8 +1,9 @@
 """Masks the credentials in the exception of a step or a task, before it enters the log.
 
 `plain_error` drops the objects of libraries. What remains are texts and the user's own objects, in which a secret is
-recognized by its name: that of an environment variable, an attribute, a dict's key, or a parameter of a URL. It is
-then masked wherever it appears. The method's ``except`` block gets the masked copy, so ordinary data must survive.
+recognized by its name: that of an environment variable, an attribute, a dict's key, or a parameter of a URL. Under any
+name, it is recognized by an issuer's prefix, or by looking random in a variable or in a client. It is then masked
+wherever it appears. The method's ``except`` block gets the masked copy, so ordinary data must survive.
 """
 
 from __future__ import annotations
@@ -35,6 +36,15 @@ _IN_URL = re.compile(
     r"|://[^\s/:@]{0,200}:(?=[^\s/@]+@))"
     r"(?P<secret>[^\s&#@'\"<>]+)"
 )
+_ISSUED = re.compile(
+    r"((?<=\bBearer )|(?<=\bBasic ))(?=[\w.~+/-]*\d)[\w.~+/-]{16,}=*"
+    r"|\b(sk-|[rs]k_(live|test)_|gh[opsu]_|github_pat_|glpat-|xox[abp]-|hf_|AIza|whsec_)(?=[\w-]*[A-Za-z0-9]{16})[\w-]+"
+    r"|\beyJ[\w-]{8,}\.[\w-]{8,}\.[\w-]{8,}"
+)
+"""The credentials that identify themselves: those of HTTP, of popular services, and JSON web tokens."""
+_RANDOM = re.compile(r"(?=[A-Za-z]*\d+[A-Za-z]+\d)[A-Za-z0-9]{16,}|[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+# An identifier looks random too, and the method may compare it.
+_IDENTIFIER_NAME = re.compile(r"(?i)^_*RAY|(^|_)(u?u?id|sha|commit|hash|digest|revision|version|host(name)?|image)$")
 _PAGE_TOKEN = re.compile(r"(?i)(page|pagination|next|continuation)[-_]?token$")
 _RECORD_KEY = re.compile(r"(?i)(sort|partition)[-_]?key$")
 # These may also be credentials, as Azure's "primary key" is, so the value decides.
@@ -52,7 +62,7 @@ def mask_text(text: str, secrets: list[str] | None = None) -> str:
     """Return a text without the credentials in its URLs, and without the secrets, by default this process's."""
     for secret in _with_variables(()) if secrets is None else secrets:
         text = text.replace(secret, MASK)
-    return _IN_URL.sub(_mask_url_part, text)
+    return _IN_URL.sub(_mask_url_part, _ISSUED.sub(MASK, text))
 
 
 def _mask_url_part(match: re.Match[str]) -> str:
@@ -148,26 +158,36 @@ def _named_secrets(parts: list[Any]) -> Iterator[str]:
     for part in parts:
         is_client = bool(_CLIENT_CLASS.search(type(part).__name__))
         for name, value in _entries(part):
-            if isinstance(name, str) and isinstance(value, str) and _is_secret_entry(name, value, is_client):
+            if not (isinstance(name, str) and isinstance(value, str)) or _PAGE_TOKEN.search(name):
+                continue
+            if is_client:
+                yield from [value] if name.lower() == "key" else secrets_in(name, value)
+            elif _is_secret_entry(name, value):
                 yield value
 
 
-def _is_secret_entry(name: str, value: str, is_client: bool) -> bool:
+def _is_secret_entry(name: str, value: str) -> bool:
     """Return whether an attribute or a dict's item holds a credential."""
-    if _PAGE_TOKEN.search(name):
+    if name.lower() == "token" and _SHORT_IDENTIFIER.fullmatch(value):  # a parser's, as nobody issues such a one
         return False
-    if is_client:
-        return name.lower() == "key" or _is_secret_variable(name, value)
     # A validation error has a message under the name of each field, also under "password".
     return bool(_SECRET_NAME.search(name)) and not (_SENTENCE.fullmatch(value) and _MESSAGE_WORD.search(value))
 
 
-def _is_secret_variable(name: str, value: str) -> bool:
-    return bool(_SECRET_VARIABLE.search(name)) and not _is_record_key(name, value)
+def secrets_in(name: str, value: str) -> list[str]:
+    """Return the credentials in a setting, such as an environment variable. They may be its whole value."""
+    if _SECRET_VARIABLE.search(name) and not _is_record_key(name, value):
+        found = [value]
+    else:
+        found = [each["secret"] for each in _IN_URL.finditer(value) if _mask_url_part(each) != each[0]]
+        found += (each[0] for each in _ISSUED.finditer(value))
+        if not (value.startswith("/") or _IDENTIFIER_NAME.search(name)):
+            found += _RANDOM.findall(value)
+    return [each for each in found if len(each) >= MIN_SECRET_CHARS]
 
 
 def _with_variables(secrets: Iterable[str]) -> list[str]:
     """Return these secrets and those in the environment, also as a URL spells them. The longest comes first."""
-    variables = (value for name, value in environ.items() if _is_secret_variable(name, value))
+    variables = (each for name, value in environ.items() for each in secrets_in(name, value))
     known = {each for each in (*secrets, *variables) if len(each) >= MIN_SECRET_CHARS}
     return sorted(known | {quote(each, safe="", errors="replace") for each in known}, key=len, reverse=True)

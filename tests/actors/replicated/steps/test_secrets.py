@@ -177,3 +177,28 @@ def test_a_credential_that_resembles_data_is_masked(name, monkeypatch):
     error = Declined("C2y6yDjf5R0b", f"{ADDRESS}?page_token=p2&key=AIzaSy93kQ7", {"password": "correct horse battery"})
     stored = caught(lambda: unpack(pack_error("charge", error)))
     assert stored.args == ("***", f"{ADDRESS}?page_token=p2&key=***", {"password": "***"})
+
+
+RANDOM = "9f8Kq2LmZ07xWv41TbC5"
+
+
+@pytest.mark.parametrize(
+    ("variable", "error"),
+    [
+        (RANDOM, ValueError(f"rejected {RANDOM}")),
+        (f"https://localhost/hooks/{RANDOM}", ConnectionError(f"cannot reach /hooks/{RANDOM}")),
+        (f"postgres://shop:{RANDOM}@localhost", ValueError(f"wrong password {RANDOM}")),
+        ("", declined(auth=RANDOM)),
+        ("", ValueError(f"invalid header 'Bearer {RANDOM}'")),
+        ("", ValueError(f"Incorrect key provided: sk-proj-{RANDOM}")),
+    ],
+)
+def test_a_credential_under_any_name_is_masked(variable, error, monkeypatch):
+    monkeypatch.setenv("PAYMENTS", variable)
+    assert RANDOM.encode() not in pack_error("charge", error)
+
+
+@pytest.mark.parametrize("data", [{"token": "identifier"}, {"order": RANDOM}, "Basic authentication-required"])
+def test_an_identifier_is_not_masked(data, monkeypatch):
+    monkeypatch.setenv("TENANT_ID", RANDOM)
+    assert caught(lambda: unpack(pack_error("charge", Declined(data)))).args == (data,)

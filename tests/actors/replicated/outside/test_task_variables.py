@@ -1,0 +1,66 @@
+"""The credentials in a plain task's ``env_vars`` are not stored."""
+
+import pytest
+import ray
+
+import rayrdma
+from rayrdma.actors.replicated.outside import task_variables
+from rayrdma.replication.state_machine.context import current_context
+
+pytestmark = pytest.mark.world
+OWN = {"runtime_env": {"env_vars": {"API_KEY": "top-secret"}}}
+
+
+def header(number=0):
+    return task_variables.os.environ["HEADER"]  # that of the simulated process
+
+
+class Caller:
+    def __init__(self):
+        self.received = None
+
+    def call(self, way):
+        environment = {"env_vars": {"HEADER": f"Key {task_variables.os.environ['API_KEY']}"}}
+        if way == "options":
+            self.ref = ray.remote(header).options(runtime_env=environment).remote()
+        elif way == "decorator":
+            self.ref = ray.remote(runtime_env=environment)(header).remote()
+        else:
+            rayrdma.send(ray.remote(runtime_env=environment)(header), then=self.receive)
+        return repr(current_context().outgoing)
+
+    def receive(self, value):
+        self.received = value
+
+    def result(self):
+        return ray.get(self.ref) if hasattr(self, "ref") else self.received
+
+
+@pytest.mark.parametrize("way", ["options", "decorator", "message"])
+def test_a_pending_call_names_the_variable_and_its_task_gets_the_value(world, way):
+    caller = rayrdma.replicated(replicas=1)(Caller).options(**OWN).remote()
+    pending = caller.call(way)
+    assert ("HEADER" in pending, "top-secret" in pending) == (True, False)
+    world.kernel.sleep(5)
+    assert caller.result() == "Key top-secret"
+
+
+def class_with(options):
+    task = ray.remote(**options)(header)
+
+    class Payments:
+        def pay(self):
+            return ray.get(task.remote())
+
+    return rayrdma.replicated(Payments)
+
+
+def test_only_a_stored_class_is_refused_and_only_for_a_credential(world):
+    stored = {"name": "payments", "storage_path": world.disk.path}
+    class_with(OWN).remote()
+    with pytest.raises(rayrdma.UsageError, match=r"env_vars have API_KEY, .* which tasks inherit$"):
+        class_with(OWN).options(**stored).remote()
+    payments = class_with({"runtime_env": {"env_vars": {"HEADER": "plain text"}}}).options(**stored).remote()
+    assert payments.pay() == "plain text"
+    with pytest.raises(rayrdma.UsageError, match="env_vars have API_KEY"):
+        payments.upgrade(class_with(OWN))
