@@ -15,6 +15,7 @@ from dataclasses import replace
 import msgspec
 
 from rayrdma.actors.replicated.code.data_files import first_outdated, first_unreachable
+from rayrdma.actors.replicated.persistence.changed_variables import check_same_variables
 from rayrdma.actors.replicated.persistence.interrupted_moves import reconcile_members, was_stopped
 from rayrdma.actors.replicated.persistence.pool_replay import POOL_NAME_PREFIX, replay_in_subprocess
 from rayrdma.actors.replicated.persistence.records import (
@@ -145,7 +146,9 @@ def _new_claim(spec: ActorSpec, storage: Storage) -> Claim:
     if (settings := storage.settings) is not None and own:
         kept = {name: value for name, value in own.items() if name not in hashes}
         settings = msgspec.structs.replace(settings, ray=settings.ray.with_env_vars(kept))
-    description = Description(storage.name, spec.kind, settings, spec.hash_seed, spec.environment, hashes)
+    names = (name for name in spec.environment.variables if name not in own)
+    of_job = hash_variables({name: os.environ.get(name, "") for name in names}, spec.birth)
+    description = Description(storage.name, spec.kind, settings, spec.hash_seed, spec.environment, hashes, of_job)
     return Claim(time.time(), ENCODE(description))
 
 
@@ -253,6 +256,7 @@ def _restore(spec: ActorSpec, storage: Storage, stored: StoredState) -> Snapshot
         raise EnvironmentProblem(f"{storage.name!r} needs the file {path}, which this job lacks; {RESTORE_REMEDY}")
     if path := first_outdated(replayed.code.data_files):
         raise EnvironmentProblem(f"{storage.name!r} was upgraded to a newer {path} than this job's; {RESTORE_REMEDY}")
+    check_same_variables(storage, stored, replayed)
     if spec.is_pool:
         return msgspec.structs.replace(replayed, first=reconcile_members(storage.place, replayed.first))
     return replayed

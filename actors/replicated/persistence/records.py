@@ -54,6 +54,7 @@ class Description(Record, frozen=True):
         hash_seed: the PYTHONHASHSEED with which to restore the actor; empty if it has none yet.
         environment: that of the job which created the actor; None if a release up to 0.3.0 has stored it.
         variables: a hash of each of the actor's own ``env_vars`` that ``settings`` omits.
+        job_variables: a hash of the value that each variable of ``environment`` has in this epoch.
     """
 
     name: str
@@ -62,6 +63,7 @@ class Description(Record, frozen=True):
     hash_seed: str = ""
     environment: JobEnvironment | None = None
     variables: dict[str, bytes] = msgspec.field(default_factory=dict)
+    job_variables: dict[str, bytes] = msgspec.field(default_factory=dict)
 
 
 class Snapshot(Record, frozen=True):

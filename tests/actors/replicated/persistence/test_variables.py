@@ -1,5 +1,7 @@
 """The storage has hashes of an actor's ``env_vars``, but not their values."""
 
+import importlib
+
 import cloudpickle
 import pytest
 
@@ -7,9 +9,11 @@ import rayrdma
 from rayrdma.actors.replicated.api import hidden_variables
 from rayrdma.actors.replicated.api.replicated_class import ReplicatedClass
 from rayrdma.actors.replicated.directory.recovery import restore_all
-from rayrdma.actors.replicated.persistence import ownership
+from rayrdma.actors.replicated.hosting import creation
+from rayrdma.actors.replicated.persistence import backups, ownership
 from rayrdma.actors.replicated.persistence.pool_replay import read_stored_state
 from rayrdma.actors.replicated.persistence.records import read_description
+from rayrdma.actors.replicated.spec.job_environment import JobEnvironment
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.outcomes import has_digest
@@ -154,3 +158,50 @@ def test_a_state_with_a_class_has_the_digest_that_release_0_5_0_has_stored(world
     assert machine("top-secret").digest() != stored
     assert has_digest(machine("top-secret").digest, stored)
     assert not has_digest(machine("other").digest, stored)
+
+
+FEES = """
+import os
+
+def load():
+    return int(os.environ.get("RATE", 1))
+
+RATE = load()
+
+class Fees:
+    def __init__(self, size):
+        self.fees = [[number] for number in range(size)]
+
+    def charge(self):
+        self.fees.append([RATE])
+
+    def key(self):
+        return os.environ["KEY"]
+"""
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize(
+    ("changed", "size", "pool", "is_refused"),
+    [("RATE", 5000, None, True), ("RATE", 5000, "fees", True), ("RATE", 0, None, False), ("KEY", 5000, None, False)],
+)
+def test_another_value_is_refused_if_it_may_change_a_replay_unnoticed(
+    world, tmp_path, monkeypatch, changed, size, pool, is_refused
+):
+    (tmp_path / "fees_of_job.py").write_text(FEES)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(creation, "names_in", lambda _: JobEnvironment(("KEY", "RATE")))
+    path, environ = str(world.disk.path), ownership.os.environ
+    environ.update(RATE="1", KEY="first")
+    restart_cluster(world)
+    kind = importlib.import_module("fees_of_job").Fees
+    fees = rayrdma.replicated(kind).options(name="fees", pool=pool, storage_path=path).remote(size)
+    for _ in range(7):
+        fees.charge()
+    environ[changed] = "2"
+    restart_cluster(world)
+    if is_refused:
+        with pytest.raises(rayrdma.EnvironmentProblem, match=r"another value of RATE, [^\n]*accept-replay"):
+            rayrdma.get_actor("fees", storage_path=path)
+        backups.accept_replay(path, "rayrdma.pool.fees" if pool else "fees")
+    rayrdma.get_actor("fees", storage_path=path).charge()
