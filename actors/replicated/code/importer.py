@@ -16,7 +16,8 @@ import cloudpickle
 import msgspec
 
 from rayrdma.actors.replicated.code.bundle import NO_CODE, ClassCode, check_same_modules, read_code
-from rayrdma.actors.replicated.code.data_files import DataFile, find_outdated, upgrade_problem
+from rayrdma.actors.replicated.code.data_files import DataFile, upgrade_problem
+from rayrdma.actors.replicated.code.masked_files import MaskedFiles, mask_outdated
 from rayrdma.actors.replicated.code.migrations import Superseded
 from rayrdma.actors.replicated.code.ray_guard import install_ray_guard
 from rayrdma.actors.replicated.code.result_check import check_results
@@ -65,7 +66,8 @@ class BundleImporter(ShippedModules):
     def __init__(self, actor_name: str = "", is_replica: bool = False) -> None:
         super().__init__({})
         self._is_replica = is_replica
-        self._outdated: dict[tuple[DataFile, ...], list[str]] = {}  # the paths of each version's outdated copies
+        self._outdated: dict[tuple[DataFile, ...], MaskedFiles] = {}  # by version
+        self._masked = MaskedFiles({}, [])  # those of the version that was used last
         self.actor_name = actor_name
         self.code = NO_CODE  # the bundle that was used last
         self._sets: dict[bytes, ModuleSet] = {}
@@ -106,9 +108,13 @@ class BundleImporter(ShippedModules):
 
     def _guard_outdated(self, files: tuple[DataFile, ...]) -> None:
         if files not in self._outdated:
-            self._outdated[files] = [str(path.resolve()) for _, path in find_outdated(files)]
+            self._outdated[files] = mask_outdated(files)
         OUTDATED_PATHS.clear()
-        OUTDATED_PATHS.update(self._outdated[files])
+        self._masked = self._outdated[files]
+        OUTDATED_PATHS.update(self._masked.paths)
+
+    def _find_move(self, name: str, path: str) -> dict[str, str]:
+        return {old: self._masked.roots.get(new, new) for old, new in super()._find_move(name, path).items()}
 
 
 def hosted_actors() -> list[str]:

@@ -25,6 +25,8 @@ Source: TypeAlias = tuple[str, str, Sequence[str] | None, bool, Sequence[str]]
 """The fields of a `ModuleSource`."""
 Outdated: TypeAlias = tuple[str, str, int]
 """A module, the path of a data file that it names, and the checksum of a content that an upgrade has replaced."""
+VIEW_PREFIX = "rayrdma-view-"
+"""Names the directories of `masked_files`. A pickled task may have a path in one, but only its replica uses it."""
 PICKLERS = "cloudpickle.cloudpickle", "ray.cloudpickle.cloudpickle"
 
 
@@ -38,7 +40,7 @@ def local_root(name: str, path: str) -> str | None:
     root = import_root(name, path)
     # A later version may have added the module, so its package is enough.
     signs = path.removeprefix(root), f"/{name.partition('.')[0]}/__init__.py"
-    candidates = root, *map(abspath, sys.path)
+    candidates = *[root] * (VIEW_PREFIX not in root), *map(abspath, sys.path)
     return next((each for each in candidates if any(exists(each + sign) for sign in signs)), None)
 
 
@@ -148,7 +150,8 @@ class ShippedModules:
     def _local_value(self, value: Any) -> Any:
         moved = _moved(value, self._moved_roots)
         # The old root may still exist without the package, and hold files that have nothing to do with the job.
-        return moved if moved is not value and exists(moved) and not exists(value) else value
+        is_moved = moved is not value and exists(moved) and (not exists(value) or VIEW_PREFIX in str(value))
+        return moved if is_moved else value
 
 
 def finder_of(name: object) -> Any:

@@ -1,8 +1,10 @@
 """Tasks and created actors run the modules of the version that has called them (rule D2), in the simulator."""
 
+import ctypes
 import importlib
 import shutil
 import sys
+from pathlib import Path
 
 import msgspec
 import pytest
@@ -144,6 +146,24 @@ def test_a_replica_cannot_open_a_data_file_that_an_upgrade_has_replaced(release,
         cluster.kill_leader(orders)
         with pytest.raises(EnvironmentProblem, match=r"this node's 'catalog\.txt' predates an upgrade"):
             orders.__ray_call__(read, tmp_path / "1/bazaar/catalog.txt")
+
+
+def test_compiled_code_in_a_replica_cannot_read_such_a_file_either(release, tmp_path):
+    def read(self):
+        folder = Path(importlib.import_module("bazaar.steps").__file__).resolve().parent
+        libc, content = ctypes.CDLL(None), ctypes.create_string_buffer(4)
+        libc.read(file := libc.open(bytes(folder / "catalog.txt"), 0), content, 4)
+        libc.close(file)
+        return content.value
+
+    with SimulatedCluster() as cluster:
+        orders = rayrdma.replicated(replicas=1)(release(1, catalog="pens")._kind).options(name="orders").remote()
+        orders.upgrade(release(2, catalog="inks"))
+        assert orders.__ray_call__(read) == b"inks"
+        shutil.rmtree(tmp_path / "2")
+        cluster.kill_leader(orders)
+        assert orders.__ray_call__(read) in (b"", b"this")  # the superuser can read the placeholder
+        assert (tmp_path / "1/bazaar/catalog.txt").read_text() == "pens"
 
 
 @pytest.mark.slow
