@@ -1,18 +1,24 @@
 """Guesses whether a read-only method may change the state, at a cost that does not depend on the state's size.
 
-The guess only decides whether a caller waits for a dry run (see `read_checks`). It never refuses a call.
+The guess only decides whether a caller waits for a dry run (see `read_checks`). It never refuses a call. A change that
+it misses is acknowledged, so only code that is known to look things up passes.
 """
 
 from __future__ import annotations
 
 import dis
 import inspect
+from collections import Counter, OrderedDict, deque
 from collections.abc import Iterator
+from datetime import datetime, timedelta
+from decimal import Decimal
+from enum import Enum
 from functools import cached_property, lru_cache
 from itertools import islice, pairwise
-from types import CodeType, FunctionType
+from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
+from rayrdma.model.source_location import is_library_file
 from rayrdma.replication.serde.paths import attributes_of
 from rayrdma.replication.serde.plain_data import is_of_library
 
@@ -24,37 +30,81 @@ CHANGING_NAMES = frozenset(
 )
 """The methods and functions of the standard library that change an object in place."""
 _STORES = "STORE_ATTR", "STORE_SUBSCR", "STORE_SLICE", "DELETE_ATTR", "DELETE_SUBSCR"
+_PLAIN_TYPES = dict, list, set, tuple, str, bytes, int, float, deque, Counter, OrderedDict, datetime, timedelta, Decimal
+_LOOKUP_NAMES = frozenset(
+    {name for kind in _PLAIN_TYPES for name in dir(kind) if not (name.startswith("_") or name.endswith("_update"))}
+    | {"tolist", "item", "tobytes", "_asdict", "_replace"}
+)
+"""The methods that change nothing, except for those that `CHANGING_NAMES` has too."""
+_UNSAFE_BUILTINS = frozenset({"eval", "exec", "getattr", "next"})
+_HARMLESS_MODULES = frozenset({"math", "time", "datetime", "decimal", "json", "re", "collections", "copy", "rayrdma"})
+_OPERATORS = "__getitem__", "__missing__", "__getattr__", "__iter__", "__contains__", "__len__", "__call__"
 _NEW_CONTAINERS = "BUILD_LIST", "BUILD_MAP", "BUILD_SET", "BUILD_CONST_KEY_MAP"
 MAX_SEARCHED_PARTS, MAX_PARTS_PER_CONTAINER = 500, 8
-"""The bounds of the search for a ``defaultdict``. The first few items of a container stand for the others."""
+"""The bounds of the search for a part that a lookup changes. A container's first items stand for the others."""
 
 
 def seems_to_write(instance: Any, method: str) -> bool:
-    """Return whether a method, or the user's code that it names, has a statement that may change the instance."""
+    """Return whether a method, or the code that it may reach, does more than look things up in the instance."""
     cls: type = type(instance)
     stores, names = _inspect(cls, method)
-    return stores or _has_growing_mapping([part for name, part in attributes_of(instance).items() if name in names])
+    parts = [part for name, part in attributes_of(instance).items() if name in names]
+    return stores or _has_active_part(parts, names)
 
 
 @lru_cache(maxsize=1024)
 def _inspect(cls: type, method: str) -> tuple[bool, frozenset[str]]:
-    """Return whether the code that a method may reach stores anything, and the names that it uses."""
+    """Return whether the code that a method may reach may change anything, and the names that it uses."""
     functions = [*_methods_named(cls, method)]
     names: set[str] = set()
     for function in functions:  # the loop appends to the list
         # A name may be that of any method of the classes that the module knows, such as a record's.
         owners = [cls, *(each for each in [*function.__globals__.values()] if issubclass(type(each), type))]
         for code in _with_nested(function.__code__):
-            if _stores(code):
+            if _stores(code) or _calls_unknown(code, function.__globals__, owners):
                 return True, frozenset()
             names.update(code.co_names)
             for name in code.co_names:
                 called = [each for owner in owners for each in _methods_named(owner, name)]
                 helper = function.__globals__.get(name)
-                if type(helper) is FunctionType and "-packages/" not in helper.__code__.co_filename:
+                if type(helper) is FunctionType and not _is_librarys(helper):
                     called.append(helper)
                 functions += [each for each in dict.fromkeys(called) if each not in functions]
     return False, frozenset(names)
+
+
+def _is_librarys(function: FunctionType) -> bool:
+    return is_library_file(function.__code__.co_filename)
+
+
+def _calls_unknown(code: CodeType, namespace: dict[str, Any], owners: list[type]) -> bool:
+    """Return whether code uses a function or a method that is neither the user's nor known to change nothing."""
+    for before, step in pairwise(dis.get_instructions(code)):
+        name = step.argval
+        if step.opname == "IMPORT_NAME" and name not in _HARMLESS_MODULES:
+            return True
+        if step.opname == "LOAD_GLOBAL" and not _is_harmless_global(name, namespace):
+            return True
+        # From Python 3.12 on, LOAD_ATTR loads methods too.
+        is_method = step.opname == "LOAD_METHOD" or (step.opname == "LOAD_ATTR" and "NULL|self" in step.argrepr)
+        is_of_module = before.opname == "LOAD_GLOBAL" and isinstance(namespace.get(before.argval), ModuleType)
+        is_unlisted = is_method and not is_of_module and name not in _LOOKUP_NAMES
+        if is_unlisted and all(_is_librarys(each) for owner in owners for each in _methods_named(owner, name)):
+            return True
+    return False
+
+
+def _is_harmless_global(name: str, namespace: dict[str, Any]) -> bool:
+    if name not in namespace:
+        return name not in _UNSAFE_BUILTINS
+    value = namespace[name]
+    if isinstance(value, ModuleType):
+        return value.__name__ in _HARMLESS_MODULES
+    if not callable(value) or (type(value) is FunctionType and not _is_librarys(value)):
+        return True
+    if isinstance(value, type) and (issubclass(value, BaseException | Enum) or not is_of_library(value)):
+        return True
+    return str(getattr(value, "__module__", "")).partition(".")[0] in _HARMLESS_MODULES
 
 
 def _methods_named(owner: type, name: str) -> Iterator[FunctionType]:
@@ -80,6 +130,13 @@ def _stores(code: CodeType) -> bool:
     assigned = [(step.argval, source.opname) for source, step in pairwise(steps) if step.opname == "STORE_FAST"]
     shared = {name for name, source in assigned if source not in _NEW_CONTAINERS}
     fresh = {name for name, _ in assigned} - shared - {*code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]}
+    # ``items += more`` changes a list of the state in place, unlike ``total += n`` after ``total = 0``.
+    in_place = [
+        (step, target) for step, target in pairwise(steps) if step.opname == "BINARY_OP" and "=" in step.argrepr
+    ]
+    aliases = {name for name, source in assigned if source not in (*_NEW_CONTAINERS, "LOAD_CONST", "BINARY_OP")}
+    if any(target.argval in aliases for _, target in in_place):
+        return True
     for index, step in enumerate(steps):
         is_call = step.opname.startswith("LOAD_") and step.opcode in dis.hasname and step.argval in CHANGING_NAMES
         if is_call or step.opname in _STORES:
@@ -90,9 +147,15 @@ def _stores(code: CodeType) -> bool:
     return False
 
 
-def _has_growing_mapping(parts: list[Any]) -> bool:
-    """Return whether these values hold a mapping, such as a ``defaultdict``, to which a lookup may add a key."""
+def _has_active_part(parts: list[Any], names: frozenset[str]) -> bool:
+    """Return whether these values hold one that a lookup may change, such as a ``defaultdict`` or an iterator."""
+    inspected: set[type] = {*_PLAIN_TYPES}
     for part in islice(parts, MAX_SEARCHED_PARTS):  # breadth-first: the loop appends to the list
+        if (kind := type(part)) not in inspected:
+            inspected.add(kind)
+            used = (name for name in (*_OPERATORS, *names) if any(_methods_named(kind, name)))
+            if hasattr(kind, "__next__") or any(_inspect(kind, name)[0] for name in used):
+                return True
         if isinstance(part, dict):
             if getattr(part, "default_factory", None) is not None:
                 return True

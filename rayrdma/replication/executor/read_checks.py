@@ -1,8 +1,8 @@
 """Decides how a due read is checked for changes to the state, which no other replica would see.
 
 A method's reads 1, 2, 4 and so on are due. The check is a dry run, which takes time in proportion to the state. The
-caller waits for it if the state is cheap, and at any size if the method looks as if it might write. Other reads of a
-costly state, such as plain lookups, get their dry run in a fork. If that finds a change, later calls are refused.
+caller waits for it if the state is cheap, and at any size if the method is more than a plain lookup. Those lookups of a
+costly state get their dry run in a fork. If that finds a change, later calls are refused.
 """
 
 from __future__ import annotations

@@ -7,6 +7,7 @@ import operator
 import pytest
 
 import rayrdma
+from rayrdma.replication.executor import apparent_writes
 from rayrdma.replication.executor.apparent_writes import seems_to_write
 
 each_kind = pytest.mark.parametrize("options", [{}, {"pool": "pool"}], ids=["stand-alone", "pooled"])
@@ -20,10 +21,17 @@ class Record:
         self.number += 1
 
 
+class Interned(dict):
+    def __missing__(self, word):
+        self[word] = len(self)
+        return self[word]
+
+
 class Vocabulary:
     def __init__(self, size=2000):
         self.records = [*map(Record, range(size))]
         self.ids, self.stock = {}, collections.defaultdict(int)
+        self.interned, self.tickets, self.seen = Interned(), iter(range(9)), []
 
     @rayrdma.read
     def id_of(self, word):
@@ -40,6 +48,19 @@ class Vocabulary:
     @rayrdma.read
     def hide(self, word):
         operator.setitem(self.ids, word, 0)
+
+    @rayrdma.read
+    def intern(self, word):
+        return self.interned[word]
+
+    @rayrdma.read
+    def draw(self, word):
+        return next(self.tickets)
+
+    @rayrdma.read
+    def note(self, word):
+        seen = self.seen
+        seen += [word]
 
     @rayrdma.read
     def get(self, index):
@@ -63,7 +84,14 @@ class Vocabulary:
 @each_kind
 def test_a_read_that_changes_a_costly_state_is_refused_and_changes_nothing(simulated_cluster, options):
     words = rayrdma.replicated(**options)(Vocabulary).options(name="words").remote()
-    for method, argument in (words.id_of, "cat"), (words.id_of, "dog"), (words.count, "pear"), (words.visit, 7):
+    hidden = [(method, "cat") for method in (words.hide, words.intern, words.draw, words.note)]
+    for method, argument in (
+        (words.id_of, "cat"),
+        (words.id_of, "dog"),
+        (words.count, "pear"),
+        (words.visit, 7),
+        *hidden,
+    ):
         with pytest.raises(rayrdma.UsageError, match="is read-only but changes Vocabulary"):
             method(argument)
     assert (words.keys(), words.get(7)) == ([], 7)
@@ -71,7 +99,8 @@ def test_a_read_that_changes_a_costly_state_is_refused_and_changes_nothing(simul
 
 @pytest.mark.sampled
 @each_kind
-def test_a_fork_finds_a_change_that_the_code_does_not_show(simulated_cluster, options):
+def test_a_fork_finds_a_change_that_the_code_does_not_show(simulated_cluster, options, monkeypatch):
+    monkeypatch.setattr(apparent_writes, "_inspect", lambda *_: (False, frozenset()))
     words = rayrdma.replicated(**options)(Vocabulary).options(name="words").remote()
     assert words.get(0) == 0
     simulated_cluster.advance(5)
