@@ -9,73 +9,202 @@ from __future__ import annotations
 import ast
 import inspect
 import textwrap
+from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import lru_cache
-from itertools import pairwise
-from types import FunctionType
+from itertools import pairwise, repeat
+from types import CodeType, FunctionType
+from typing import NamedTuple
 
 from rayrdma.actors.replicated.determinism.clock import MONOTONIC_CLOCKS
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.serde.definitions import names_used_by
+
+_Method = ast.FunctionDef | ast.AsyncFunctionDef
 
 
 @lru_cache(maxsize=256)
 def check_deadlines(cls: type) -> None:
     """Raise UsageError if a method compares the monotonic clock with an argument, or an attribute that holds one."""
-    if names_used_by(cls, *dir(cls)).isdisjoint(MONOTONIC_CLOCKS):
+    functions = [each for _, each in inspect.getmembers_static(cls, lambda member: isinstance(member, FunctionType))]
+    if not any(_names_clock(each.__code__) for each in functions):
         return
-    methods = [*_parsed_methods(cls)]
-    attributes = {
-        target
-        for method in methods
-        for target, value in _assignments(method)
-        if "." in target and ast.unparse(value) in _arguments(method)
-    }
+    methods = [*_parsed_methods(functions)]
+    flow = _Flow(methods)
     for method in methods:
-        for name in sorted(_compared_with_clock(method) & (attributes | _arguments(method))):
+        if name := next(flow.compared_with_clock(method), ""):
             raise UsageError(
                 f"{cls.__name__}.{method.name} compares {name} with `time.monotonic()`, which in a replicated actor is "
                 "not the caller's clock; use `time.time()` on both sides, or pass a duration"
             )
 
 
-def _parsed_methods(cls: type) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]:
-    for _, function in inspect.getmembers_static(cls, lambda member: isinstance(member, FunctionType)):
+def _names_clock(code: CodeType) -> bool:
+    nested = (each for each in code.co_consts if isinstance(each, CodeType))
+    return not {*code.co_names}.isdisjoint(MONOTONIC_CLOCKS) or any(map(_names_clock, nested))
+
+
+def _parsed_methods(functions: list[FunctionType]) -> Iterator[_Method]:
+    for function in functions:
         with suppress(OSError, SyntaxError):  # it has no source, or is a lambda inside a longer statement
             tree = ast.parse(textwrap.dedent(inspect.getsource(function))).body[0]
-            if isinstance(tree, ast.FunctionDef | ast.AsyncFunctionDef):
+            if isinstance(tree, _Method):
                 yield tree
 
 
-def _assignments(method: ast.AST) -> Iterator[tuple[str, ast.expr]]:
-    for part in ast.walk(method):
+class _Value(NamedTuple):
+    """What is known about a number, or about all numbers in a container.
+
+    Attributes:
+        readings: how many readings of the clock it adds up: 1 for a time, and 0 for a duration; None if unknown.
+        passed: the text of a term that a caller has passed; empty if there is none.
+    """
+
+    readings: int | None
+    passed: str = ""
+
+
+_UNKNOWN, _CONSTANT = _Value(None), _Value(0)
+_SELECTORS = frozenset({"min", "max", "float", "int", "sorted", "list", "tuple", "heappop"})
+_GETTERS = frozenset({"get", "pop", "popleft", "values", "items", "copy"})
+_SETTERS = frozenset({"append", "appendleft", "add", "setdefault"})
+
+
+class _Flow:
+    """Follows arguments and readings of the clock through a class's variables, containers and private methods.
+
+    A comparison is wrong if one side has more readings than the other, and a caller's value makes up for them.
+    Whatever may be either counts as unknown, because a wrong refusal would stop a correct program.
+    """
+
+    def __init__(self, methods: list[_Method]) -> None:
+        self._methods = {method.name: method for method in methods}
+        # By method and variable; an attribute has no method. Each source is a method's expression, or an argument.
+        self._sources: dict[tuple[str, str], list[tuple[str, ast.expr | None]]] = defaultdict(list)
+        self._visiting: set[tuple[str, str]] = set()
+        self._values: dict[tuple[str, str], _Value] = {}
+        for method in methods:
+            if not method.name.startswith("_") or method.name.endswith("__"):
+                for name in _parameters(method)[1:]:
+                    self._sources[method.name, name].append((method.name, None))
+            for part in ast.walk(method):
+                self._record(method.name, part)
+
+    def _record(self, method: str, part: ast.AST) -> None:
+        stores: list[tuple[ast.expr, ast.expr]] = []
         if isinstance(part, ast.Assign):
-            yield from ((ast.unparse(target), part.value) for target in part.targets)
+            stores += ((target, part.value) for target in part.targets)
         elif isinstance(part, ast.AnnAssign | ast.AugAssign | ast.NamedExpr) and part.value is not None:
-            yield ast.unparse(part.target), part.value
+            stores.append((part.target, part.value))
+        elif isinstance(part, ast.For | ast.comprehension):
+            stores.append((part.target, part.iter))
+        elif isinstance(part, ast.Call) and part.args and _called(part) == "heappush":
+            stores.append((part.args[0], part.args[-1]))
+        elif isinstance(part, ast.Call) and isinstance(part.func, ast.Attribute):
+            if part.func.attr in _SETTERS and part.args:
+                stores.append((part.func.value, part.args[-1]))
+            elif (callee := self._methods.get(part.func.attr)) is not None:
+                keywords = ((str(each.arg), each.value) for each in part.keywords)
+                for name, value in (*zip(_parameters(callee)[1:], part.args, strict=False), *keywords):
+                    self._sources[callee.name, name].append((method, value))
+            elif part.func.attr not in _GETTERS:  # an object's own method may store a reading in it
+                stores.append((part.func.value, part))
+        for target, value in stores:  # the loop appends the parts of a tuple
+            if isinstance(target, ast.Tuple):
+                is_parallel = isinstance(value, ast.Tuple) and len(value.elts) == len(target.elts)
+                stores += zip(target.elts, getattr(value, "elts", ()) if is_parallel else repeat(value), strict=False)
+            elif isinstance(target, ast.Subscript):
+                stores.append((target.value, value))
+            if (key := _key(method, target))[1]:
+                self._sources[key].append((method, value))
+
+    def compared_with_clock(self, method: _Method) -> Iterator[str]:
+        """Yield the values of callers that a method compares with the clock, or from which it subtracts a reading."""
+        for part in ast.walk(method):
+            differences = []
+            if isinstance(part, ast.Compare) and not isinstance(part.ops[0], ast.Is | ast.IsNot | ast.In | ast.NotIn):
+                differences = [ast.BinOp(a, ast.Sub(), b) for a, b in pairwise((part.left, *part.comparators))]
+            elif isinstance(part, ast.BinOp):
+                differences = [part]
+            for value in (self._value(method.name, each) for each in differences):
+                # Outside a comparison, ``now - window`` is no sign, because it may subtract a duration.
+                if value.passed and value.readings and (value.readings < 0 or isinstance(part, ast.Compare)):
+                    yield value.passed
+
+    def _value(self, method: str, part: ast.expr) -> _Value:
+        if _is_reading(part):
+            return _Value(1)
+        if isinstance(part, ast.Constant):
+            return _CONSTANT
+        if (key := _key(method, part)) in self._sources:
+            return self._variable(key, ast.unparse(part))
+        if isinstance(part, ast.BinOp) and isinstance(part.op, ast.Add | ast.Sub):
+            left, right = self._value(method, part.left), self._value(method, part.right)
+            if left.readings is None or right.readings is None:
+                return _UNKNOWN
+            readings = left.readings + (right.readings if isinstance(part.op, ast.Add) else -right.readings)
+            # In ``now + timeout``, the caller's value is a duration, and the sum is the actor's own time.
+            is_own_time = readings > 0 and isinstance(part.op, ast.Add)
+            return _Value(readings, "" if is_own_time else left.passed or right.passed)
+        if isinstance(part, ast.Attribute | ast.Subscript):  # a field of a caller's record, or an item
+            value = self._value(method, part.value)
+            return value if value.passed else _UNKNOWN
+        options = _options(part)
+        return _UNKNOWN if options is None else _either([self._value(method, each) for each in options])
+
+    def _variable(self, key: tuple[str, str], text: str) -> _Value:
+        if key in self._visiting:
+            return _UNKNOWN
+        if key not in self._values:
+            self._visiting.add(key)
+            sources = self._sources[key]
+            found = [_Value(0, text) if part is None else self._value(method, part) for method, part in sources]
+            self._visiting.remove(key)
+            self._values[key] = _either(found)
+        if (value := self._values[key]) == _CONSTANT:  # other code may fill it
+            return _UNKNOWN
+        # A stored ``now - window`` may be compared with a constant that stands for "never".
+        return _Value(value.readings, text if value.passed and (not value.readings or key[0]) else "")
 
 
-def _arguments(method: ast.FunctionDef | ast.AsyncFunctionDef) -> set[str]:
-    """Return the parameters that hold what a caller has passed. A private method's come from the actor itself."""
-    if method.name.startswith("_") and not method.name.endswith("__"):
-        return set()
-    return {each.arg for each in ast.walk(method.args) if isinstance(each, ast.arg)} - dict(_assignments(method)).keys()
+def _options(part: ast.expr) -> list[ast.expr] | None:
+    """Return the expressions from which another one takes its value or its items; None if it computes that."""
+    if isinstance(part, ast.Tuple | ast.List | ast.Set):
+        return part.elts
+    if isinstance(part, ast.Dict | ast.BoolOp):
+        return part.values
+    if isinstance(part, ast.IfExp):
+        return [part.body, part.orelse]
+    if isinstance(part, ast.Call) and _called(part) in _SELECTORS:
+        return part.args
+    if isinstance(part, ast.Call) and isinstance(part.func, ast.Attribute) and part.func.attr in _GETTERS:
+        return [part.func.value, *part.args[1:]]
+    return None
 
 
-def _compared_with_clock(method: ast.AST) -> set[str]:
-    """Return the expressions that are compared with a reading of the clock, or from which one is subtracted."""
-    variables = {target for target, value in _assignments(method) if _is_reading(value)}
-    pairs: list[tuple[ast.expr, ast.expr]] = []
-    for part in ast.walk(method):
-        if isinstance(part, ast.Compare):
-            sides = [part.left, *part.comparators]
-            pairs += (*pairwise(sides), *pairwise(reversed(sides)))
-        # The other order is no sign, because ``now - window`` subtracts a duration.
-        elif isinstance(part, ast.BinOp) and isinstance(part.op, ast.Sub):
-            pairs.append((part.left, part.right))
-    return {ast.unparse(other) for other, clock in pairs if _is_reading(clock) or ast.unparse(clock) in variables}
+def _either(values: list[_Value]) -> _Value:
+    """Return what holds for each of some values. A constant, such as 0 or None, stands in for any kind of number."""
+    telling = [each for each in values if each != _CONSTANT]
+    if len({each.readings for each in telling}) > 1:
+        return _UNKNOWN
+    return max(telling, key=lambda each: each.passed, default=_CONSTANT)
+
+
+def _key(method: str, part: ast.expr) -> tuple[str, str]:
+    if isinstance(part, ast.Name):
+        return method, part.id
+    if isinstance(part, ast.Subscript) and isinstance(name := getattr(part.slice, "value", None), str):
+        return "", name  # a dict that serves as a record
+    return "", part.attr if isinstance(part, ast.Attribute) else ""
+
+
+def _parameters(method: _Method) -> list[str]:
+    return [each.arg for each in (*method.args.posonlyargs, *method.args.args, *method.args.kwonlyargs)]
+
+
+def _called(call: ast.Call) -> str:
+    return ast.unparse(call.func).rpartition(".")[2]
 
 
 def _is_reading(part: ast.expr) -> bool:
-    return isinstance(part, ast.Call) and ast.unparse(part.func).rpartition(".")[2] in MONOTONIC_CLOCKS
+    return isinstance(part, ast.Call) and _called(part) in MONOTONIC_CLOCKS

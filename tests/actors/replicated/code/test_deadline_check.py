@@ -6,6 +6,7 @@ from time import monotonic_ns
 import pytest
 
 import rayrdma
+from rayrdma.actors.replicated.code.deadline_check import check_deadlines
 from rayrdma.testing import SimulatedCluster
 
 
@@ -28,6 +29,66 @@ class Stores:
         return self.deadline <= time.monotonic()
 
 
+class Reverses:
+    def work(self, deadline):
+        late = time.monotonic() - deadline
+        return late > 0
+
+
+class Delegates:
+    def work(self, deadline):
+        return self._is_past(deadline + 1)
+
+    def _is_past(self, limit):
+        return time.monotonic() > limit
+
+
+class Collects:
+    def __init__(self):
+        self.jobs = {}
+
+    def add(self, name, deadline):
+        self.jobs[name] = name, deadline
+
+    def work(self):
+        return [name for name, deadline in self.jobs.values() if deadline < time.monotonic()]
+
+
+class TakesRecords:
+    def work(self, job):
+        return max(0, job.deadline - time.monotonic())
+
+
+class Idioms:
+    def __init__(self, window=60):
+        self.window, self.last, self.hits, self.cache, self.jobs = window, 0.0, [], {}, []
+
+    def allow(self):
+        now = time.monotonic()
+        cutoff = now - self.window
+        self.hits = [hit for hit in self.hits if hit > cutoff]
+        self.hits.append(now)
+        is_due, self.last = now - self.last > self.window and now >= self.last + self.window, now
+        return is_due
+
+    def put(self, key, value, ttl):
+        self.cache[key] = value, time.monotonic() + ttl
+
+    def get(self, key):
+        value, expiry = self.cache[key]
+        return value if expiry > time.monotonic() else None
+
+    def start(self, job, timeout):
+        job.start()
+        self.jobs.append(job)
+        end = time.monotonic() + timeout
+        return [job for job in self.jobs if time.monotonic() - job.started > timeout and end - time.monotonic() > 0]
+
+
+def test_the_actors_own_times_pass():
+    check_deadlines(Idioms)
+
+
 class Durations:
     def __init__(self):
         self.started = time.monotonic()
@@ -40,9 +101,9 @@ class Durations:
         return time.monotonic() > deadline
 
 
-@pytest.mark.parametrize("kind", [Compares, Subtracts, Stores])
+@pytest.mark.parametrize("kind", [Compares, Subtracts, Stores, Reverses, Delegates, Collects, TakesRecords])
 def test_a_callers_deadline_is_refused(world, kind):
-    message = rf"^{kind.__name__}.work compares (self.)?deadline with `time.monotonic\(\)`, [^\n]* pass a duration$"
+    message = rf"^{kind.__name__}.\w+ compares [\w.]+ with `time.monotonic\(\)`, [^\n]* pass a duration$"
     with pytest.raises(rayrdma.UsageError, match=message):
         rayrdma.replicated(kind).remote()
 
