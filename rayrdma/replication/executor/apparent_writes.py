@@ -16,7 +16,7 @@ from enum import Enum
 from functools import cached_property, lru_cache
 from itertools import islice, pairwise
 from types import CodeType, FunctionType, ModuleType
-from typing import Any
+from typing import Any, cast
 
 from rayrdma.model.source_location import is_library_file
 from rayrdma.replication.serde.paths import attributes_of
@@ -102,7 +102,7 @@ def _is_harmless_global(name: str, namespace: dict[str, Any]) -> bool:
         return value.__name__ in _HARMLESS_MODULES
     if not callable(value) or (type(value) is FunctionType and not _is_librarys(value)):
         return True
-    if isinstance(value, type) and (issubclass(value, BaseException | Enum) or not is_of_library(value)):
+    if isinstance(value, type) and (issubclass(value, BaseException | Enum) or not is_of_library(cast(type, value))):
         return True
     return str(getattr(value, "__module__", "")).partition(".")[0] in _HARMLESS_MODULES
 
@@ -151,7 +151,8 @@ def _has_active_part(parts: list[Any], names: frozenset[str]) -> bool:
     """Return whether these values hold one that a lookup may change, such as a ``defaultdict`` or an iterator."""
     inspected: set[type] = {*_PLAIN_TYPES}
     for part in islice(parts, MAX_SEARCHED_PARTS):  # breadth-first: the loop appends to the list
-        if (kind := type(part)) not in inspected:
+        kind: type = type(part)
+        if kind not in inspected:
             inspected.add(kind)
             used = (name for name in (*_OPERATORS, *names) if any(_methods_named(kind, name)))
             if hasattr(kind, "__next__") or any(_inspect(kind, name)[0] for name in used):
