@@ -119,7 +119,7 @@ def call_on_stored_pool(path: str, stored: StoredState, function: Callable[[Pool
     try:
         snapshot = read_snapshot(stored.state)
         call = partial(call_in_subprocess, hash_seed=snapshot.hash_seed, optimize=snapshot.optimize)
-        result = call_confirmed(call, on_pool) if verify else call(on_pool)
+        result = call_confirmed(call, on_pool)
     except LaterFormat as error:
         result = str(error)
     if isinstance(result, str):
