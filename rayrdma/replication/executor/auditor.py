@@ -1,7 +1,11 @@
 """How a leader lets followers check their states, and repairs those that have diverged (rule E4 in `executor`).
 
 A digest of the state goes into a command's outcome if that is cheap, and otherwise into a later `Audit`. A follower
-that disagrees sends a `Report`. The leader then logs its state.
+that disagrees sends a `Report`. The leader then logs its state. If it cannot tell which method has changed a state of
+1 MB or more, such repairs repeat, without a rate limit, until the user declares the method.
+
+Audits share a `WorkBudget`. Only the audit after a method's first call, below 1 MB, never waits for it. An audit in a
+fork also measures the state's size, and finds a value that an unchecked call has left and that cannot be pickled (G4).
 """
 
 from __future__ import annotations

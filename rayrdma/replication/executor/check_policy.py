@@ -2,6 +2,9 @@
 
 To *check* a call is to pickle its actor before and after it (see `savepoint`). That takes time in proportion to the
 state. Besides the calls chosen here, the leader checks those that `Executor` samples or replicates by state.
+
+A state's *cost* is its size, plus 256 bytes per instance or message and 64 per container. A cheap state also has few
+waiting workflows. A pool counts the calls to one class together, and a new leader continues the counts.
 """
 
 from __future__ import annotations
