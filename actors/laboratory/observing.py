@@ -109,8 +109,10 @@ def _find_holdup(
         if any(report.holdup is holdup for report in present):
             return holdup
     all_finished = all(report.has_finished for report in present)
+    may_decide = any(each.is_only_settled for each in present) and any(each.awaits_new_timer for each in present)
+    is_final = is_over(scenario.protocol, at_rest=at_rest, all_finished=all_finished, may_decide=may_decide)
     # The reports of the last actors can show that a round is over before the coordinator has ended it.
-    if record.was_over or is_over(scenario.protocol, at_rest=at_rest, all_finished=all_finished):
+    if record.was_over or is_final:
         return None
     return Holdup.STILL_ACTIVE
 

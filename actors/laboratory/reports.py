@@ -21,11 +21,13 @@ class Progress(NamedTuple):
         has_returned: whether they have returned, and the round awaits no restart of theirs.
         has_finished: whether they have finished, by the rule of `rayrdma.model.finishing`.
         unanswered: once they have returned, the memories at which they still have operations in flight.
+        has_only_settled: whether one of them is only settled, so that the round lingers.
     """
 
     has_returned: bool = False
     has_finished: bool = False
     unanswered: frozenset[int] = frozenset()
+    has_only_settled: bool = False
 
 
 @dataclass(frozen=True)
@@ -46,6 +48,7 @@ class HostStatus:
         sent, received: the number of frames of this round, by the host at the other end.
         empty_polls: how often the host has looked for a frame and found none.
         unanswered: the number of the batch that is in flight to each memory actor, by one of its memories.
+        awaits_timer: whether a live, correct process awaits a timer for which a round lingers.
     """
 
     instance: int
@@ -64,6 +67,7 @@ class HostStatus:
     received: Mapping[int, int]
     empty_polls: int
     unanswered: Mapping[int, int]
+    awaits_timer: bool = False
 
 
 def fingerprint(processes: Sequence[int]) -> int:
@@ -98,6 +102,8 @@ class InstanceReport:
         restarts: how often it has restarted during the instance.
         delivered: the number of messages that reached the process before it returned.
         spending: its costs, or None if its actor did not report.
+        is_only_settled: whether it makes the round linger.
+        awaits_new_timer: whether it awaits a timer that has not repeated, in a round that may linger.
     """
 
     process: int
@@ -116,6 +122,8 @@ class InstanceReport:
     restarts: int = 0
     delivered: int = 0
     spending: Spending | None = None
+    is_only_settled: bool = False
+    awaits_new_timer: bool = False
 
     @property
     def decided(self) -> bool:

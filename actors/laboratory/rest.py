@@ -31,15 +31,44 @@ class Wave:
     departed: Mapping[int, Mapping[int, int]]
     dead_memories: frozenset[int]
 
+    @property
+    def sent(self) -> Mapping[int, Mapping[int, int]]:
+        """For each host, the frames that it has sent to each other host."""
+        return {**self.departed, **{host: status.sent for host, status in self.statuses.items()}}
+
     def frames_in_flight(self) -> list[tuple[int, int]]:
         """Return the sender and the receiver of each link on which a frame has not arrived."""
-        sent = {**self.departed, **{host: status.sent for host, status in self.statuses.items()}}
+        return self.not_received(self.sent)
+
+    def not_received(self, sent: Mapping[int, Mapping[int, int]]) -> list[tuple[int, int]]:
+        """Return the links on which fewer frames have arrived than the `sent` of this or an earlier wave."""
         return [
             (sender, receiver)
             for sender, counts in sent.items()
             for receiver, status in self.statuses.items()  # any other host has no process that could receive it
             if counts.get(receiver, 0) > status.received.get(sender, 0)
         ]
+
+
+class LingerDetector:
+    """Finds out that a round in which all have finished need no longer linger.
+
+    Attributes:
+        is_done: whether two waves found only endless timers, and the frames that preceded the first have arrived.
+    """
+
+    def __init__(self) -> None:
+        self.is_done = False
+        self._first: Wave | None = None
+
+    def examine(self, wave: Wave) -> None:
+        """Take the next wave."""
+        if any(status.awaits_timer or status.unfinished for status in wave.statuses.values()):
+            self.is_done, self._first = False, None
+        elif self._first is None:
+            self._first = wave
+        else:
+            self.is_done = not wave.not_received(self._first.sent)
 
 
 class RestDetector:

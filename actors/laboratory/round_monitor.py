@@ -19,7 +19,7 @@ from ray.exceptions import RayActorError
 
 from rayrdma.actors.laboratory.participants import Participant, Participants
 from rayrdma.actors.laboratory.reports import HostReport, HostStatus, InstanceReport, Progress, fingerprint
-from rayrdma.actors.laboratory.rest import RestDetector, Wave
+from rayrdma.actors.laboratory.rest import LingerDetector, RestDetector, Wave
 from rayrdma.actors.laboratory.stalls import StallDetector
 from rayrdma.actors.laboratory.timetable import Timetable
 from rayrdma.actors.process.omega import HANG_TIMEOUT_S
@@ -105,6 +105,7 @@ class RoundMonitor:
         self._poll_at = time.monotonic() + STATUS_INTERVAL_S
         self._timeout_s = timetable.elapsed_s + scenario.timeout  # by the clock of the run
         self._began_ns = time.time_ns()
+        self._linger = LingerDetector()
         self.rest = RestDetector()
         self.stalls = StallDetector()
         self.finished: set[int] = set()
@@ -167,7 +168,9 @@ class RoundMonitor:
         progress = [self._departed, *(host.progress for host in self._hosts.values())]
         at_rest = self.rest.is_at_rest or all(each.has_returned and not self._must_drain(each) for each in progress)
         all_finished = all(each.has_finished for each in progress)
-        self.was_over = is_over(self._scenario.protocol, at_rest=at_rest, all_finished=all_finished)
+        may_decide = any(each.has_only_settled for each in progress) and not self._linger.is_done
+        protocol = self._scenario.protocol
+        self.was_over = is_over(protocol, at_rest=at_rest, all_finished=all_finished, may_decide=may_decide)
         if not self.was_over and self._network:
             self._cut_off = self._find_cut_off()
             self.was_over = bool(self._cut_off)
@@ -239,6 +242,7 @@ class RoundMonitor:
         self._departed = Progress(
             self._departed.has_returned and all(each.has_returned for each in live),
             self._departed.has_finished and all(each.has_finished for each in live),
+            has_only_settled=self._departed.has_only_settled or any(each.is_only_settled for each in live),
         )
         if len(report.crashed) == len(party.members):
             self._dying[party] = time.monotonic() + KILL_TIMEOUT_S
@@ -329,6 +333,8 @@ class RoundMonitor:
         self._wave_at = time.monotonic()
         # A host that has left with running processes has timed out, so nobody knows what they would still do.
         self.rest.examine(wave, not self._departed.has_returned or self._expects_fault(wave) or self._may_elect(wave))
+        if self._departed.has_returned:
+            self._linger.examine(wave)
         if self.rest.probe is not None:
             self._poll_at = min(self._poll_at, time.monotonic() + PROBE_INTERVAL_S)
 

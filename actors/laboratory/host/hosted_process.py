@@ -17,10 +17,11 @@ from rayrdma.actors.laboratory.host.router import Mailbox
 from rayrdma.actors.laboratory.reports import InstanceReport, TimedDecision
 from rayrdma.actors.laboratory.tracing.event_log import EventLog, Recorder
 from rayrdma.actors.process.live_process import DUE, MAX_MESSAGES_PER_STEP, LiveProcess
+from rayrdma.laboratory.checks.ending import may_linger
 from rayrdma.laboratory.checks.observation import Holdup
 from rayrdma.laboratory.faults.plan import Restart
 from rayrdma.model.errors import ProtocolError
-from rayrdma.model.finishing import describe_unfinished, has_finished
+from rayrdma.model.finishing import Timers, describe_unfinished, has_finished, is_only_settled
 from rayrdma.model.outcomes import Outcome
 from rayrdma.model.regions import Record, Value
 from rayrdma.model.tasks import Completion
@@ -50,6 +51,7 @@ class HostedProcess(LiveProcess):
         self._seen_activity = 0
         self._decisions: list[TimedDecision] = []
         self._inherited_decisions = 0  # how many of them earlier incarnations have made
+        self.timers = Timers() if may_linger(kwargs["protocol"]) else None
         super().__init__(*args, inbox=mailbox, outbox=mailbox, trace=recorder is not None, **kwargs)
         self.input = value
         self.mailbox = mailbox
@@ -95,6 +97,8 @@ class HostedProcess(LiveProcess):
 
     def _start_timer(self, sleep: Sleep, duration: float) -> None:
         self._acts += 1
+        if self.timers is not None:
+            self.timers.add(sleep, self.has_begun and self.has_finished)
         super()._start_timer(sleep, duration)
 
     def _on_decide(self) -> None:
@@ -227,6 +231,15 @@ class HostedProcess(LiveProcess):
         """Whether the process has done all that the round requires of it."""
         return has_finished(self.protocol, self.has_returned)
 
+    @property
+    def is_only_settled(self) -> bool:
+        """Whether the process makes the round linger."""
+        return self.timers is not None and not self.stopped and is_only_settled(self.protocol, self.has_returned)
+
+    def awaits_timer(self, repeats: int) -> bool:
+        """Return whether the process awaits a timer that has repeated less often than ``repeats``."""
+        return self.timers is not None and not self.stopped and self.timers.least_repeats() < repeats
+
     def report(self, id: int, origin_ns: int, refused_by_devices: int) -> InstanceReport:
         """Return the process's outcome so far.
 
@@ -250,6 +263,8 @@ class HostedProcess(LiveProcess):
             restarts=self.restarts,
             delivered=self.mailbox.delivered,
             spending=self.mailbox.ledger.spending(time.perf_counter_ns() - self.epoch_ns, origin_ns),
+            is_only_settled=self.is_only_settled,
+            awaits_new_timer=self.awaits_timer(repeats=1),
         )
 
     def _pack_events(self, id: int, log: list[Event]) -> bytes:

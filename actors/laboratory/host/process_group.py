@@ -323,6 +323,7 @@ class ProcessGroup:
             received=dict(self._channel.received),
             empty_polls=self._channel.empty_polls,
             unanswered=self.connections.unanswered(),
+            awaits_timer=bool(scheduler.timed),
         )
 
     def _set_probe(self, scheduler: Scheduler, probe: RestProbe | None) -> None:

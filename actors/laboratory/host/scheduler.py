@@ -14,6 +14,7 @@ from rayrdma.actors.laboratory.host.hosted_process import HostedProcess
 from rayrdma.actors.laboratory.host.probe import ProbeRun
 from rayrdma.actors.laboratory.host.router import Router
 from rayrdma.actors.laboratory.reports import Progress
+from rayrdma.model.finishing import ENDLESS
 from rayrdma.model.shared_state import SharedState
 
 FLUSH_INTERVAL_S = 0.002
@@ -37,6 +38,7 @@ class Scheduler:
         current: the process that is taking its turn, or None.
         unfinished: the live, correct processes that have not finished.
         last_active_s: the time, by the clock of the faults, of the last turn in which a process did anything.
+        timed: the live, correct processes that await a timer for which a round lingers.
         probe_run: the probe that the processes are to pass, if any. Any thread may replace it.
     """
 
@@ -56,6 +58,8 @@ class Scheduler:
         self._shared_state = shared_state
         self.current: int | None = None
         self.unfinished = {id for id, process in processes.items() if process.instead is None}
+        self.timed: set[int] = set()
+        self._only_settled: set[int] = set()
         self.last_active_s = 0.0
         self.probe_run: ProbeRun | None = None
         self._running = self.unfinished.copy()
@@ -92,7 +96,7 @@ class Scheduler:
 
     def _progress(self) -> Progress:
         if self._running:
-            return Progress(False, not self.unfinished)
+            return Progress(False, not self.unfinished, has_only_settled=bool(self._only_settled))
         waiting = (self.processes[id] for id in self._awaiting_memory if self.processes[id].instead is None)
         return Progress(True, not self.unfinished, frozenset().union(*(each.pending_memories for each in waiting)))
 
@@ -181,6 +185,9 @@ class Scheduler:
             is_running = is_running or (not process.stopped and self._faults.will_restart(id, self._awaits_restarts_s))
             (self._running.add if is_running else self._running.discard)(id)
             (self.unfinished.discard if process.stopped or process.has_finished else self.unfinished.add)(id)
+            if process.timers is not None:
+                (self._only_settled.add if process.is_only_settled else self._only_settled.discard)(id)
+                (self.timed.add if process.awaits_timer(ENDLESS) else self.timed.discard)(id)
         if process.stopped or not process.pending_memories:
             self._awaiting_memory.discard(id)
         else:

@@ -18,15 +18,17 @@ on the causal path that led to it.
 from __future__ import annotations
 
 import math
+from collections import defaultdict
 from collections.abc import Sequence
 from heapq import heappop, heappush
 from typing import Any
 
+from rayrdma.laboratory.checks.ending import may_linger
 from rayrdma.laboratory.faults.plan import Byzantine, Crash, Fault, Restart
 from rayrdma.laboratory.inputs.event_limit import EVENT_LIMIT
 from rayrdma.model.boundary import Boundary, ByzantineBoundary, Copies
 from rayrdma.model.errors import ProtocolError
-from rayrdma.model.finishing import describe_unfinished, has_finished
+from rayrdma.model.finishing import ENDLESS, Timers, describe_unfinished, has_finished, is_only_settled
 from rayrdma.model.graph import Graph
 from rayrdma.model.memory import Memory
 from rayrdma.model.operations import (
@@ -125,10 +127,11 @@ class Kernel(Engine):
         for process in self.processes:
             process.boundary = ByzantineBoundary(protocol.messages, self._copies) if process.byzantine else boundary
             process.steps_locally = protocol.steps_locally and graph is not None
+        self._started: dict[int, Task[Any]] = {}
+        self._last_awaited = self._last_timed = 0
+        self._timers: defaultdict[int, Timers] | None = defaultdict(Timers) if may_linger(protocol) else None
         self.shared_state = shared_state_of(protocol)  # recorded before the protocol's constructor runs
         self._protocols = [create_protocol(protocol, process) for process in self.processes]
-        self._started: dict[int, Task[Any]] = {}
-        self._last_awaited = 0
         self._behaviours = create_byzantine_behaviours(self.world, protocol, self.processes, faults, seed)
         self._omega = SimulatedOmega(self, schedule, self.processes)
         self._faults = FaultInjector(self, self._omega, self.processes, faults)
@@ -140,8 +143,8 @@ class Kernel(Engine):
         """Start every live process, and handle events until none is left or ``event_limit`` is reached.
 
         Args:
-            until_finished: whether to stop once every live, correct process has finished. What is then in flight
-                still arrives, because it may make a process decide again, but no timer is waited for.
+            until_finished: whether to stop once every live, correct process has finished, and the round no longer
+                lingers. What is then in flight still arrives, because it may make a process decide again.
         Raises:
             ProtocolError: the protocol broke a rule of the model.
         """
@@ -149,11 +152,19 @@ class Kernel(Engine):
         heap = self._heap
         events = 0
         shared_state = self.shared_state
+        stop_at = event_limit
+        lingers: bool | None = None  # found once, because that visits all processes
         while heap and events < event_limit:
             if until_finished and self.all_finished():
-                event_limit = min(event_limit, 2 * events + MIN_EVENTS_AFTER_FINISH)
-                if not any(entry[2] in self._in_flight for entry in heap):
-                    break
+                lingers = self.has_only_settled() if lingers is None else lingers
+                if lingers and self.awaits_timer(ENDLESS):
+                    stop_at = event_limit
+                else:
+                    stop_at = min(stop_at, 2 * events + MIN_EVENTS_AFTER_FINISH)
+                    if events >= stop_at or not any(entry[2] in self._in_flight for entry in heap):
+                        break
+            elif lingers is not None:  # a process has restarted
+                lingers, stop_at = None, event_limit
             if shared_state.samples_left:
                 shared_state.sample()
             key, _, handler, argument = heappop(heap)
@@ -213,6 +224,24 @@ class Kernel(Engine):
                 return False
             self._last_awaited = (self._last_awaited + 1) % len(processes)
         return True
+
+    def has_only_settled(self) -> bool:
+        """Return whether a live, correct process that is only settled makes the round linger."""
+        return self._timers is not None and any(
+            is_only_settled(self._protocols[id], main.done)
+            for id, main in self._started.items()
+            if not (self.processes[id].crashed or self.processes[id].byzantine)
+        )
+
+    def awaits_timer(self, repeats: int) -> bool:
+        """Return whether a live, correct process awaits a timer that has repeated less often than ``repeats``."""
+        timers, processes = self._timers or {}, self.processes
+        for _ in processes:
+            id = self._last_timed
+            if id in timers and not processes[id].crashed and timers[id].least_repeats() < repeats:
+                return True
+            self._last_timed = (id + 1) % len(processes)
+        return False
 
     def _is_awaited(self, process: SimulatedProcess) -> bool:
         return not (process.crashed or process.byzantine or self.has_finished(process.id))
@@ -308,6 +337,8 @@ class Kernel(Engine):
             self._faults.count(process, "send")
 
     def start_timer(self, process: SimulatedProcess, sleep: Sleep, duration: float) -> None:
+        if self._timers is not None and not process.byzantine:
+            self._timers[process.id].add(sleep, process.id in self._started and self.has_finished(process.id))
         duration = max(1, math.ceil(self._faults.skewed_duration(process.id, duration)))
         self.at(self.now + duration, DELIVERY, self._timer, (process, sleep, process.current.depth))
 

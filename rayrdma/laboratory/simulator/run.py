@@ -63,7 +63,8 @@ def observe(kernel: Kernel) -> Observation:
 
 def round_is_over(kernel: Kernel) -> bool:
     """Return whether a kernel has stopped because its round was over, and not because of a limit."""
-    return is_over(kernel.protocol, at_rest=kernel.quiescent, all_finished=kernel.all_finished())
+    may_decide = not kernel.quiescent and kernel.has_only_settled() and kernel.awaits_timer(repeats=1)
+    return is_over(kernel.protocol, at_rest=kernel.quiescent, all_finished=kernel.all_finished(), may_decide=may_decide)
 
 
 def fault_had_effect(fault: Fault, kernel: Kernel) -> bool:

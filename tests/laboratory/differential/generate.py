@@ -96,7 +96,7 @@ SHARING = [
 TWISTS = (
     "none", "error", "sharing", "dissent", "hasty", "returns", "hangs", "settles", "endless", "own slots", "slots",
     "dicts", "heartbeats", "lingers", "late", "restart", "broken recovery", "too many faults", "unused fault",
-    "accident", "error",
+    "accident", "error", "unsettles", "settles and beats",
 )  # fmt: skip
 LATE_DELAYS = 1000
 """How much later than the others a late process decides. On Ray a delay of `sleep` is a millisecond."""
@@ -231,6 +231,14 @@ def _twist(case, rng, culprit, attributes):
             case.verdict, case.search = "blocked", "violated"
         case "settles":
             end = by_culprit("self.settled = True\nawait process.event()", end)
+        case "unsettles":
+            attributes["goes_on"] = True
+            naps = f"for _ in range({rng.randint(1, 3)}):\n    await process.sleep(200)"
+            end = by_culprit(f'self.settled = True\n{naps}\nvalue = "other"', end) + "\nawait process.event()"
+            case.verdict = case.search = "violated"
+        case "settles and beats":
+            attributes["goes_on"] = True
+            end = by_culprit("self.settled = True\nwhile True:\n    await process.sleep(5)", end)
         case "endless":
             end = by_culprit("while True:\n    await process.sleep(5)", end)
             case.verdict = case.search = "unknown"

@@ -110,6 +110,46 @@ def test_what_is_in_flight_when_all_have_finished_still_arrives():
     assert Experiment(ChangesItsMind).run().verdict == "violated"
 
 
+class DecidesLater(Plain):
+    """p0 decides and sends heartbeats. p1 settles, and decides wrongly after the naps of the ``sleeper``."""
+
+    goes_on = True
+    sleeper, naps, nap = 1, 1, 50
+
+    async def pause(self, duration):
+        await self.process.sleep(duration)
+
+    async def beat(self):
+        while True:
+            await self.pause(1)
+
+    async def propose(self, value):
+        process = self.process
+        self.settled = process.id == 1
+        if not self.settled:
+            process.decide("v0")
+        with process.nursery() as nursery:
+            nursery.start(self.beat())
+            if process.id == self.sleeper:
+                for _ in range(self.naps):
+                    await self.pause(self.nap)
+                process.send(1, Word())
+            await process.receive(Word)
+            process.decide("other")
+
+
+@pytest.mark.parametrize("attributes", [{}, {"naps": 20}, {"nap": 1000}, {"sleeper": 0}])
+def test_a_settled_process_that_decides_after_a_timer_is_caught(attributes):
+    protocol = type("Mine", (DecidesLater,), attributes)
+    assert (Experiment(protocol).run().verdict, explore(protocol, 3).verdict) == ("violated", "violated")
+
+
+def test_a_round_lingers_for_no_endless_timer_and_has_no_verdict_before_a_new_one():
+    result = Experiment(type("Mine", (DecidesLater,), {"sleeper": None}), run=RunConfig(max_events=1000)).run()
+    assert result.verdict == "decided"
+    assert Experiment(DecidesLater, run=RunConfig(max_events=50)).run().verdict == "unknown"
+
+
 class Incarnations(Plain):
     recovers = True
     problem = ()

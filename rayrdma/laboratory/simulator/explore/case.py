@@ -34,6 +34,7 @@ from rayrdma.laboratory.simulator.stepper import Chooser, ReplayChoices, Scripte
 from rayrdma.laboratory.simulator.watchdog import Watchdog
 from rayrdma.model.consensus import CONSENSUS
 from rayrdma.model.errors import ProtocolError, RayrdmaError, ValueTooLarge
+from rayrdma.model.finishing import ENDLESS
 from rayrdma.model.protocol import Protocol, tolerated_failures
 from rayrdma.model.shared_state import SharesState
 from rayrdma.model.trace import Event, encode_trace
@@ -69,13 +70,13 @@ class TraceAwareChooser:
 class _ShortRunStepper(Stepper):
     """A stepper that stops as soon as the last correct process decides.
 
-    It keeps running if the decision is for a later slot of a log, or if the protocol has invariants and fewer than
-    `MIN_SHORT_RUN_EVENTS` events have happened.
+    It keeps running if the decision is for a later slot of a log, if a process is only settled, or if the protocol has
+    invariants and fewer than `MIN_SHORT_RUN_EVENTS` events have happened.
     """
 
     def decided(self, process: SimulatedProcess) -> None:
         super().decided(process)
-        if (not process.slot and self.all_finished()) and (
+        if (not process.slot and self.all_finished() and not self.has_only_settled()) and (
             len(self.numbers) >= MIN_SHORT_RUN_EVENTS or not has_invariants(self.protocol)
         ):
             self.event_limit = 0
@@ -113,10 +114,14 @@ class Case:
             choose.trace = stepper.trace if stepper.trace is not None else ()
         observation, goals, misfit, failure = None, set[str](), None, None
         unchecked: dict[str, str] = {}
+        ended = lingers = False
         try:
             with stepper.shared_state.guard(), Watchdog(), closing(stepper):
                 stepper.run_with_chooser(choose, self.events)
                 observation = observe(stepper)
+                # Closing the stepper cancels the timers, so ask now.
+                ended = round_is_over(stepper) or (short and stepper.all_finished() and not stepper.has_only_settled())
+                lingers = ended and stepper.has_only_settled() and stepper.awaits_timer(ENDLESS)
                 goals = goals_met(observation)
                 checked = run_checks(observation, model=self.scenario.seed % SEEDS_PER_MODEL_CHECK == 0)
                 wrong = self._find_violations(stepper, observation, checked)
@@ -130,11 +135,10 @@ class Case:
             if is_own_check or isinstance(error, BehaviourFailed):
                 failure = error
             observation, wrong = None, [Violation(PROTOCOL_ERROR_CHECK, str(error))]
-        ended = observation is not None and (round_is_over(stepper) or (short and stepper.all_finished()))
+        ended = ended and observation is not None
         choices, has_struck = tuple(stepper.choices), partial(fault_had_effect, kernel=stepper)
-        return CaseResult(
-            choices, stepper.numbers, observation, tuple(wrong), goals, ended, misfit, failure, unchecked, has_struck
-        )
+        outcome = observation, tuple(wrong), goals, ended, misfit, failure, unchecked
+        return CaseResult(choices, stepper.numbers, *outcome, has_struck, lingers)
 
     def _find_violations(self, stepper: Stepper, observation: Observation, checked: list[Checked]) -> list[Violation]:
         wrong = [each.violation for each in checked if each.violation is not None]
@@ -195,6 +199,7 @@ class CaseResult:
             raises it.
         unchecked: the checks that the verdict depends on and that could not run, each with the reason.
         has_struck: returns whether one of the scenario's faults affected the run.
+        lingers: whether it stopped while a timer that has not proved endless could make a settled process decide.
     """
 
     choices: tuple[int, ...]
@@ -207,6 +212,7 @@ class CaseResult:
     failure: RayrdmaError | None = None
     unchecked: Mapping[str, str] = field(default_factory=dict)
     has_struck: Callable[[Fault], bool] = field(default=lambda fault: False, compare=False, repr=False)
+    lingers: bool = False
 
     @property
     def completed(self) -> bool:

@@ -23,6 +23,8 @@ from .draw import EXPLORED_FAULT_KINDS, Draw, Shape, draw
 
 SEEDS_PER_DETERMINISM_CHECK = 100
 """One seed in this many is run twice to check determinism, even if it violates nothing."""
+SEEDS_PER_LINGERING_RUN = 100
+"""One seed in this many gets a longer run if its round still lingers. Heartbeats would make that slow for all."""
 ENDLESS_FACTOR = 20
 """A run counts as endless if it does not finish within this multiple of its limit."""
 FULL_RUNS_PER_CYCLE, FULL_RUN_CYCLE_SEEDS = 5, 50
@@ -142,11 +144,13 @@ def hunt(
                 again = draw(protocol, seed, strategy, kinds, shape, events).run()
                 check_deterministic(protocol, seed, course.lines(), again.lines())
             must_end = requires_termination(protocol) or not drawn.case.scenario.faults
-            if seeks_endless and must_end and not (course.ended or course.wrong or course.misfit or tally.endless):
+            may_be_endless = seeks_endless and must_end and not (course.ended or tally.endless)
+            lingers = course.lingers and events is None and tally.schedules % SEEDS_PER_LINGERING_RUN == 0
+            if (may_be_endless or lingers) and not (course.wrong or course.misfit):
                 drawn = draw(protocol, seed, strategy, kinds, shape, events)
                 drawn = replace(drawn, case=replace(drawn.case, events=_longer_limit(drawn.case.events)))
                 course = drawn.run()
-                if not (course.ended or course.wrong):
+                if may_be_endless and not (course.ended or course.wrong):
                     tally.endless = seed, drawn.case.events
             if course.failure is not None and only is None:
                 raise course.failure
