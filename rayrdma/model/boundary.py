@@ -292,14 +292,15 @@ def _lost_part(sent: Any, arrived: Any) -> tuple[type, type] | None:
     """Return the class of the first part of a value that has arrived as something else, and the class that it has now.
 
     A tuple of undeclared type arrives as a list, and a declared type may convert a list or a tuple. Neither is a loss.
+    ``__class__`` sees through a write trap, and ``type`` does not.
     """
     if type(sent) is type(arrived) and isinstance(sent, msgspec.Struct):
         parts = zip(msgspec.structs.astuple(sent), msgspec.structs.astuple(arrived), strict=True)
-    elif type(sent) in (list, tuple) and isinstance(arrived, list | tuple):
+    elif sent.__class__ in (list, tuple) and isinstance(arrived, list | tuple):
         parts = zip(sent, arrived, strict=False)
     elif isinstance(sent, dict) and isinstance(arrived, dict):
         parts = zip([*sent, *sent.values()], [*arrived, *arrived.values()], strict=False)
     else:
-        is_converted = type(sent) in (list, tuple, dict, type(arrived)) or isinstance(arrived, bytes | float)
+        is_converted = sent.__class__ in (list, tuple, dict, type(arrived)) or isinstance(arrived, bytes | float)
         return None if is_converted or arrived == sent else (type(sent), type(arrived))
     return next(filter(None, (_lost_part(*pair) for pair in parts)), None)

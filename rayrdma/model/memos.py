@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from enum import Enum
 from functools import cached_property
+from itertools import islice
 from types import MemberDescriptorType, SimpleNamespace
 from typing import Any
 
@@ -77,14 +78,15 @@ def slots_of(kind: type) -> list[MemberDescriptorType]:
     return [each for each in members if isinstance(each, MemberDescriptorType) and not each.__name__.startswith("__")]
 
 
-def cached_calls(function: Any) -> Iterator[tuple[tuple[Any, ...], dict[str, Any]]]:
-    """Yield the arguments of each call whose result a `functools.lru_cache` holds.
+def cached_calls(function: Any, newest: int | None = None) -> Iterator[tuple[tuple[Any, ...], dict[str, Any]]]:
+    """Yield the arguments of each call whose result a `functools.lru_cache` holds, or of the ``newest`` ones.
 
     Python offers no view of that cache. It is a dict whose key is the only argument, or a tuple of the positional
     arguments, a marker, and the names and values of the others, followed by all their types if the cache is typed.
     """
     caches = [each for each in gc.get_referents(function) if type(each) is dict and each is not vars(function)]
-    for key in [*caches[-1]] if caches else ():
+    cache = caches[-1] if caches else {}
+    for key in [*(cache if newest is None else islice(reversed(cache), newest))]:
         parts = key if type(key) is tuple else (key,)
         mark = next((position for position, part in enumerate(parts) if type(part) is object), None)
         if function.cache_parameters()["typed"]:

@@ -3,15 +3,27 @@
 import collections
 import dataclasses
 import functools
+import heapq
+import io
 import itertools
 import logging
+import pathlib
+import pickle
+import queue
+import random
+import re
+import sqlite3
+import threading
+import types
+from copy import deepcopy
 
 import networkx
 import numpy as np
 import pytest
 
-from rayrdma import Experiment, Protocol, explore
+from rayrdma import Experiment, Protocol, Record, ScalingConfig, Value, explore
 from rayrdma.model.errors import ProtocolError
+from rayrdma.model.shared_state import SharedState, shared_state_of
 from tests.model import hand  # noqa: F401  a module that is first imported in a run has its own test
 
 SEEN = {"inner": []}
@@ -137,6 +149,155 @@ def test_a_change_that_a_process_undoes_later_is_refused():
     for start in (Experiment(Tidy).run, functools.partial(explore, Tidy, 5)):
         with pytest.raises(ProtocolError, match="changes the global PENDING"):
             start()
+
+
+@dataclasses.dataclass
+class Site:
+    weight: int
+
+
+@functools.cache
+def board(name):
+    return []
+
+
+FLAG, ROWS, QUEUE, LOCAL = False, [[number] for number in range(1000)], queue.Queue(), threading.local()
+SITES, SETS = [Site(number) for number in range(1000)], collections.defaultdict(set, dict.fromkeys(range(999), 0))
+SIMPLE_QUEUE, LOCK, FROZEN = queue.SimpleQueue(), threading.Lock(), types.MappingProxyType({"inner": []})
+
+
+def set_flag(value):
+    global FLAG
+    FLAG = value
+
+
+def set_weight(weight):
+    site = SITES[700]
+    site.weight = weight
+
+
+UNDONE = {
+    "PENDING": (lambda: PENDING.append(1), lambda: PENDING.pop()),
+    "FLAG": (lambda: set_flag(True), lambda: set_flag(False)),
+    "Helper.made": (lambda: setattr(Helper, "made", 1), lambda: setattr(Helper, "made", 0)),
+    "LARGE": (lambda: LARGE[700].append(1), lambda: LARGE[700].pop()),
+    "ROWS": (lambda: heapq.heappush(ROWS[700], 999), lambda: ROWS[700].pop()),
+    "SETS": (lambda: SETS[-1], lambda: SETS.pop(-1)),
+    "SITES": (lambda: set_weight(0), lambda: set_weight(WEIGHT)),
+    "board": (lambda: board("a").append(1), lambda: board("a").pop()),
+    "QUEUE": (lambda: QUEUE.put(1), lambda: QUEUE.get()),
+    "SIMPLE_QUEUE": (lambda: SIMPLE_QUEUE.put(1), lambda: SIMPLE_QUEUE.get()),
+    "LOCAL": (lambda: setattr(LOCAL, "first", 1), lambda: delattr(LOCAL, "first")),
+    "LOCK": (lambda: LOCK.acquire(blocking=False), lambda: LOCK.release()),
+    "FROZEN": (lambda: FROZEN["inner"].append(1), lambda: FROZEN["inner"].pop()),
+}
+WEIGHT = SITES[700].weight
+
+
+@pytest.mark.parametrize("name", UNDONE)
+def test_a_late_change_that_is_undone_at_the_next_event_is_refused(name):
+    change, undo = UNDONE[name]
+
+    class Late(Base):
+        async def propose(self, value):
+            for _ in range(200):
+                await self.process.sleep(1)
+            if self.process.id < 2:
+                (undo if self.process.id else change)()
+            self.process.decide("v0")
+
+    with pytest.raises(ProtocolError, match=f"changes the [a-z ]+ {name}"):
+        Experiment(Late).run()
+
+
+def test_a_change_that_is_undone_in_the_first_steps_is_refused():
+    class Early(Base):
+        def act(self, value):
+            PENDING.clear() if self.process.id == 2 else PENDING.append(value)
+
+    with pytest.raises(ProtocolError, match="changes the global PENDING"):
+        Experiment(Early).run()
+
+
+@pytest.mark.parametrize(
+    ("create", "use"),
+    [
+        (lambda: random.Random(1), lambda shared: shared.random()),
+        (lambda: np.random.default_rng(1), lambda shared: shared.random()),
+        (lambda: np.zeros(100_000), lambda shared: shared.fill(1)),
+        (io.StringIO, lambda shared: shared.write("a")),
+        (threading.Event, lambda shared: shared.set()),
+        (lambda: iter(range(10)), next),
+        (lambda: (number for number in range(10)), next),
+        (lambda: [].append, lambda shared: shared(1)),
+        (lambda: networkx.utils.UnionFind(range(3)), lambda shared: shared.union(0, 1)),
+    ],
+)
+def test_a_librarys_object_may_be_named_but_not_changed(create, use):
+    shared = create()
+
+    class Names(Base):
+        def act(self, value):
+            self.same = shared
+
+    class Uses(Base):
+        def act(self, value):
+            use(shared)
+
+    assert Experiment(Names).run().verdict == "decided"
+    with pytest.raises(ProtocolError, match="changes the variable shared"):
+        Experiment(Uses).run()
+    use(shared)
+
+
+class Row(Record):
+    items: Value
+
+
+TABLES = {
+    "list": [[(number, 1)] for number in range(1000)],
+    "set": {*range(1000)},
+    "queue": collections.deque(range(1000)),
+    "array": np.arange(100_000),
+    "graph": networkx.path_graph(1000),
+    "sites": [Site(number) for number in range(1000)],
+    "values": (re.compile("a"), pathlib.Path("a"), sqlite3.Row, np.float64(1)),
+}
+
+
+def test_a_large_table_that_is_only_read_is_not_compared_between_events(monkeypatch):
+    class Reads(Protocol):
+        name, needs_memories, elects, messages = "reads", False, False, (Row,)
+
+        async def propose(self, value):
+            row, self.weight = TABLES["list"][self.process.id], TABLES["sites"][0].weight
+            self.weight += TABLES["array"][1] + TABLES["graph"].degree[1] + len(str(TABLES["values"][1]))
+            for table in row, TABLES["set"], TABLES["queue"]:
+                for copy in table.copy(), deepcopy(table), pickle.loads(pickle.dumps(table)):
+                    assert (type(copy), copy, repr(copy)) == (table.__class__, table, repr(table))
+                    copy.clear()
+            self.process.broadcast(Row(row))
+            self.process.note("row", row)
+            await self.process.receive(Row)
+            self.process.decide("v0")
+
+    checks, check = [], SharedState._check
+    monkeypatch.setattr(SharedState, "_check", lambda state: checks.append(check(state)))
+    assert Experiment(Reads, scaling=ScalingConfig(20)).run().verdict == "decided"
+    assert len(checks) < 10
+    assert (type(TABLES["list"][0]), TABLES["array"].flags.writeable) == (list, True)
+
+
+def test_a_protocol_that_names_nothing_mutable_pays_nothing_between_events():
+    class Plain(Protocol):
+        messages, count = (Row,), 0
+
+        async def propose(self, value):
+            self.count += TOTAL
+            self.row = Row(value)
+
+    with (state := shared_state_of(Plain)).guard():
+        assert not state.is_sampling
 
 
 class Node:

@@ -157,7 +157,7 @@ class Scheduler:
                 self._run_protocol(id, process)
             finally:
                 self.current = None
-            if self._shared_state.samples_left:
+            if self._shared_state.is_sampling:
                 self._shared_state.sample()
         self._record_state(id, process)
 

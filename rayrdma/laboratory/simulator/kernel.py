@@ -165,7 +165,7 @@ class Kernel(Engine):
                         break
             elif lingers is not None:  # a process has restarted
                 lingers, stop_at = None, event_limit
-            if shared_state.samples_left:
+            if shared_state.is_sampling:
                 shared_state.sample()
             key, _, handler, argument = heappop(heap)
             self.now = key >> 2
@@ -189,6 +189,8 @@ class Kernel(Engine):
         id, value = process.id, self.inputs[process.id]
         main = self._behaviours[id].run(value) if process.byzantine else self._protocols[id].propose(value)
         self._started[id] = process.start(main)
+        if self.shared_state.is_sampling:  # all first steps are one event
+            self.shared_state.sample()
 
     def close(self) -> None:
         """Stop the coroutines of processes that are still waiting.
@@ -235,7 +237,9 @@ class Kernel(Engine):
 
     def awaits_timer(self, repeats: int) -> bool:
         """Return whether a live, correct process awaits a timer that has repeated less often than ``repeats``."""
-        timers, processes = self._timers or {}, self.processes
+        timers, processes = self._timers, self.processes
+        if not timers:
+            return False
         for _ in processes:
             id = self._last_timed
             if id in timers and not processes[id].crashed and timers[id].least_repeats() < repeats:

@@ -68,7 +68,7 @@ class Stepper(Kernel):
             self._begin()
             now = self.now
             while pending and len(numbers) < self.event_limit:
-                if shared_state.samples_left:
+                if shared_state.is_sampling:
                     shared_state.sample()
                 if choose is choose_first:  # fast path: popping the heap needs no sorting
                     key, number, handler, argument = heappop(pending)

@@ -1,0 +1,85 @@
+"""Finds the variables and attributes that a protocol's code may assign, so that a run compares only those often."""
+
+from __future__ import annotations
+
+import dis
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from types import CodeType
+
+from .write_traps import PLAIN_CONTAINERS, WRITING_METHODS
+
+_REFLECTION = frozenset(("setattr", "delattr", "vars", "globals", "exec", "__dict__", "__setattr__", "__delattr__"))
+_HEAP_FUNCTIONS = frozenset(("heapq", "heappush", "heappop", "heapify", "heapreplace", "heappushpop"))
+_LOADS = "LOAD_ATTR", "LOAD_METHOD"
+_CONSTRUCTION = frozenset(("__init__", "__post_init__", "__setattr__", "__delattr__"))
+"""These methods fill new objects. If one changes a shared object, the code that undoes that is found instead."""
+
+
+class Assignments:
+    """What the functions that were added may assign.
+
+    Attributes:
+        bypassed: the names of the container classes that they may change without calling an instance's method, or
+            whose write traps they could notice.
+    """
+
+    def __init__(self) -> None:
+        self.bypassed: set[str] = set()
+        self._is_unbounded = False  # whether they may assign or delete any name
+        self._names: set[str] = set()
+        self._names_on_self: defaultdict[str, set[str]] = defaultdict(set)  # by the name of the method's class
+
+    def add(self, code: CodeType) -> None:
+        """Add a function, and those that it defines."""
+        owner = code.co_qualname.rpartition(".")[0].rpartition(".")[2]
+        is_method = owner not in ("", "<locals>") and code.co_varnames[:1] == ("self",)
+        for each in code_in(code):
+            self._add_code(each, self._names_on_self[owner] if is_method else self._names)
+
+    def _add_code(self, code: CodeType, on_self: set[str]) -> None:
+        is_construction = code.co_name in _CONSTRUCTION
+        self._is_unbounded |= not (is_construction or _REFLECTION.isdisjoint(code.co_names))
+        if not _HEAP_FUNCTIONS.isdisjoint(code.co_names):
+            self.bypassed.add("list")
+        steps = [each for each in dis.get_instructions(code) if each.opname != "EXTENDED_ARG"]
+        self._add_tests_of_types(code, steps)
+        updated = None  # the attribute of a ``self.x += ...`` that has begun
+        for earlier, previous, step in zip(steps[:1] + steps, steps, steps[1:], strict=False):
+            if step.opname in ("STORE_GLOBAL", "STORE_DEREF"):
+                self._names.add(step.argval)
+            elif step.opname in ("DELETE_GLOBAL", "DELETE_DEREF", "DELETE_ATTR"):
+                self._is_unbounded = True
+            elif step.opname == "STORE_ATTR" and not is_construction:
+                is_on_self = _loads_self(previous) or (previous.opname == "SWAP" and step.argval == updated)
+                (on_self if is_on_self else self._names).add(step.argval)
+            elif step.opname == "LOAD_ATTR" and previous.opname == "COPY":
+                updated = step.argval if _loads_self(earlier) else None
+            elif previous.opname == "LOAD_GLOBAL" and step.opname in _LOADS and step.argval in WRITING_METHODS:
+                self.bypassed.add(previous.argval)  # such as ``list.append(table, 1)``
+
+    def _add_tests_of_types(self, code: CodeType, steps: list[dis.Instruction]) -> None:
+        """Find ``type(a) is list`` and ``type(a) is type(b)``, which a trap would make false."""
+        loads = [each for each in steps if each.opname == "LOAD_GLOBAL" and each.argval == "type"]
+        lines = {each.positions and each.positions.lineno for each in loads}
+        for kind in PLAIN_CONTAINERS if loads else ():
+            if kind.__name__ in code.co_names or len(lines) < len(loads):
+                self.bypassed.add(kind.__name__)
+
+    def may_assign(self, names: Iterable[str], kind: type | None = None) -> bool:
+        """Return whether a name may be assigned in a namespace, which is that of an instance if ``kind`` is given."""
+        own = [self._names_on_self.get(base.__name__, ()) for base in kind.__mro__] if kind else []
+        return self._is_unbounded or any(name in each for name in names for each in (self._names, *own))
+
+
+def code_in(code: CodeType) -> Iterator[CodeType]:
+    """Yield a function's code, and that of the functions and classes that it defines."""
+    yield code
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from code_in(constant)
+
+
+def _loads_self(step: dis.Instruction) -> bool:
+    loaded = step.argval[-1] if isinstance(step.argval, tuple) and step.argval else step.argval  # it may load two
+    return step.opname.startswith(("LOAD_FAST", "LOAD_DEREF")) and loaded == "self"
