@@ -34,7 +34,7 @@ LAYERS: tuple[tuple[str, ...], ...] = (
     *((f"actors/replicated/{package}",) for package in FRAMEWORK),
     ("testing", "integrations", "ui", "doctor"),
     # The whole laboratory lies above the framework.
-    ("laboratory/user_files",),
+    ("laboratory/user_files", "laboratory/used_files"),
     ("laboratory/faults", "laboratory/log_harness", "laboratory/snapshot_folder", "laboratory/costs"),
     ("laboratory/checks", "laboratory/simulator/batch", "laboratory/mutants"),
     ("laboratory/inputs",),
@@ -185,6 +185,7 @@ def test_what_the_simulator_runs_does_no_io() -> None:
         **{f"replication/serde/{name}.py": {"asyncio"} for name in ("awaitables", "declared", "references")},
         **{f"replication/coroutines/frames/{name}.py": {"asyncio"} for name in ("loading", "pickler")},
         "replication/serde/python_versions.py": {"asyncio", "pathlib"},  # to recognize queues and paths
+        "model/native_state.py": {"io", "threading"},  # to recognize streams and thread-local objects
     }
     journal = "storage/journal", "storage/epochs.py", "storage/file_names.py", "storage/operations.py"
     journal += ("storage/stored_blobs.py",)

@@ -72,6 +72,7 @@ class Coordinator:
         self.messages = CARRIER
         self.machines = scenario.placement(len(addresses)).parties()
         self.addresses = addresses
+        self.files: dict[str, str] = {}  # as in `RoundRecord`, for all rounds so far
 
     @classmethod
     @contextlib.contextmanager
@@ -149,6 +150,7 @@ class Coordinator:
         self._round = self._actor.run_round.remote(instance)
         record: RoundRecord = _get(_follow(self._round, self._actor, self._show))
         self._round = None
+        self.files.update(record.files)
         return record
 
     def rounds(self) -> Iterator[Observation]:

@@ -101,6 +101,7 @@ class CoordinatorHost:
             came_to_rest=monitor.rest.is_at_rest,
             uncounted=len(monitor.uncounted),
             losses=self._losses(),
+            files={name: digest for each in monitor.reported.values() for name, digest in each.files.items()},
         )
 
     def _losses(self) -> list[str]:

@@ -36,6 +36,7 @@ class RoundRecord:
         came_to_rest: whether it has proved that the processes that had not returned would take no further step.
         uncounted: the number of correct processes whose costs were lost with their actors.
         losses: as in `Observation`.
+        files: the digests of the files that the actors have used, if the scenario watches them.
     """
 
     reports: Sequence[InstanceReport]
@@ -46,6 +47,7 @@ class RoundRecord:
     came_to_rest: bool = False
     uncounted: int = 0
     losses: Sequence[str] = ()
+    files: Mapping[str, str] = field(default_factory=dict)
 
 
 def observe(scenario: Scenario, record: RoundRecord) -> Observation:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from rayrdma.actors.laboratory.by_value import dump_result, load_result
@@ -154,6 +154,7 @@ class HostReport:
         applied: the planned faults that it has applied since its previous report, with their times.
         last_active_s: the time of the last turn in which a process did anything.
         sent: the number of frames that it has sent to each other host.
+        files: its `used_files`, if the scenario watches them.
     """
 
     processes: Sequence[InstanceReport]
@@ -161,3 +162,4 @@ class HostReport:
     applied: Mapping[Fault, float]
     last_active_s: float
     sent: Mapping[int, int]
+    files: Mapping[str, str] = field(default_factory=dict)

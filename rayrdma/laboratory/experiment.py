@@ -289,13 +289,17 @@ def record_run(
     progress: Progress | None = None,
     activity: Activity | None = None,
     on_start: Callable[[], object] = lambda: None,
+    watches_files: bool = False,
 ) -> Recording:
     """Run an experiment whose number of nodes is settled, and return its recording.
 
     Args:
         on_start: called when the engine has accepted the scenario, before any process takes a step.
+        watches_files: whether Ray's actors report the files that they use.
     """
     scenario, config = experiment.scenario(), experiment.config
+    if watches_files:
+        scenario = replace(scenario, watches_files=True)
     _dry_run_byzantine_log(scenario, config.engine)
     with Recording(scenario, config.engine, config.storage) as recording, _explain_byzantine_failure(scenario):
         if config.engine == "ray":
@@ -513,7 +517,7 @@ def _run_live(
             decided = recording.add(observation, ended=observation.holdup is None)
             recording.transports, recording.messages = coordinator.transports, coordinator.messages
             recording.queue_pairs, recording.machines = coordinator.queue_pairs, coordinator.machines
-            recording.addresses = coordinator.addresses
+            recording.addresses, recording.files = coordinator.addresses, coordinator.files
             _report_progress(progress, recording)
             if not decided:
                 break

@@ -10,7 +10,7 @@ import threading
 import time
 import traceback
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, nullcontext
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -36,6 +36,7 @@ from rayrdma.actors.process.omega import HEARTBEAT_PERIOD_S
 from rayrdma.laboratory.checks.observation import Holdup
 from rayrdma.laboratory.faults.behaviour import CollusionPlan
 from rayrdma.laboratory.faults.plan import After
+from rayrdma.laboratory.used_files import used_files, watching_files
 from rayrdma.model.boundary import Boundary, ByzantineBoundary
 from rayrdma.model.shared_state import shared_state_of
 from rayrdma.model.signatures import Identity, Signer, Verifier
@@ -163,7 +164,8 @@ class ProcessGroup:
         with self._busy:
             try:
                 deadline = time.monotonic() + timeout
-                with shared_state_of(self._scenario.protocol).guard():
+                watching = watching_files(is_actor=True) if self._scenario.watches_files else nullcontext()
+                with watching, shared_state_of(self._scenario.protocol).guard():
                     scheduler = self._prepare_round(instance, timeout, epoch_ns, gone)
                     self._on_pause()  # the pause may have begun before the round
                     scheduler.run(deadline, lambda: self._ended_instance >= instance, partial(self._announce, instance))
@@ -251,7 +253,8 @@ class ProcessGroup:
             self._on_crash(id)
         processes = [self.report(id) for id in self._scheduler.processes]
         applied = self._faults.take_applied()
-        return HostReport(processes, crashed, applied, self._scheduler.last_active_s, dict(self._channel.sent))
+        files = used_files() if self._scenario.watches_files else {}
+        return HostReport(processes, crashed, applied, self._scheduler.last_active_s, dict(self._channel.sent), files)
 
     def traced(self) -> ActorTrace:
         """Return what a traced round has recorded besides the processes' own events."""

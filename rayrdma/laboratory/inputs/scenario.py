@@ -41,6 +41,7 @@ class Scenario:
             If None, every process reaches every memory.
         needs: the resources and labels that a Ray node must have to be used.
         empty_faults: the requested crashes of sets and nodes that contain no party, and so can never strike.
+        watches_files: whether Ray's actors report the files that they use.
     Raises:
         UsageError: the scenario is invalid. The message says how to fix it.
     """
@@ -63,6 +64,7 @@ class Scenario:
     needs: Needs = ANY
     max_events: int | None = None
     empty_faults: tuple[CrashSet | MachineCrash, ...] = ()
+    watches_files: bool = False
 
     def __post_init__(self) -> None:
         if not self.inputs:

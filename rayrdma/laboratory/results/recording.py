@@ -58,6 +58,7 @@ class Recording:
         messages: the name of the transport that carries messages.
         machines: for each node, the processes and memories on it, such as "p0" or "m2".
         addresses: the IP address of each node, on Ray.
+        files: the digests of the files that Ray's actors have used, if the scenario watches them.
         never_struck: the planned faults that have not triggered so far.
         judgement: the verdict on the rounds so far. A run stops at the first round that does not decide.
     """
@@ -73,6 +74,7 @@ class Recording:
         self.messages = SIMULATED if engine == "sim" else ""
         self.machines: Sequence[Sequence[str]] = scenario.placement(scenario.machines or 1).parties()
         self.addresses: Sequence[str] = ()
+        self.files: dict[str, str] = {}
         self.never_struck: Sequence[Fault] = ()
         self.judgement = Judgement(Cause.STOPPED, "stopped before the first round ended")
         self._storage = storage

@@ -42,3 +42,27 @@ def test_live_points_have_times_and_costs(tmp_path):
 def test_a_live_point_that_fails_is_a_row(tmp_path):
     result = Sweep([FAILS], processes=range(1, 6), engine="ray", timeout=3).run(tmp_path)
     assert [*pandas.read_csv(result.table).verdict] == ["decided", "error", "lost", "violated", "timeout"]
+
+
+READS_ON_RAY = """
+import pathlib
+from rayrdma import Protocol
+
+class Mine(Protocol):
+    name, needs_memories, elects = "mine", False, False
+
+    async def propose(self, value):
+        is_live = type(self.process).__module__.startswith("rayrdma.actors.")
+        self.process.decide(value if is_live and pathlib.Path({rule!r}).read_text() else "v0")
+"""
+
+
+def test_an_edit_of_a_file_that_only_the_actors_read_runs_the_point_again(tmp_path):
+    (rule := tmp_path / "rule.txt").touch()
+    (tmp_path / "reads_on_ray.py").write_text(READS_ON_RAY.format(rule=str(rule)))
+    swept = Sweep([f"{tmp_path}/reads_on_ray.py:Mine"], processes=[2], engine="ray")
+    assert swept.run(tmp_path / "out").verdicts == {"decided": 1}
+    assert swept.run(tmp_path / "out").new_runs == 0
+    rule.write_text("dissent")
+    with pytest.warns(UserWarning, match="a file of mine has changed"):
+        assert swept.run(tmp_path / "out").verdicts == {"violated": 1}

@@ -23,6 +23,7 @@ from rayrdma.laboratory.results.replay import Replay
 from rayrdma.laboratory.results.result import DECIDED, UNKNOWN, VIOLATED, Cause, Result
 from rayrdma.laboratory.studies.scale.ballots import run_ballots
 from rayrdma.laboratory.studies.scale.run import ScaleConfig, run_scale
+from rayrdma.laboratory.used_files import Digests, as_local, used_files, watching_files
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError, UsageError
 from rayrdma.model.protocol import tolerated_failures
 from rayrdma.protocols.mm_broadcast import byzantine_tolerance
@@ -31,7 +32,6 @@ from rayrdma.protocols.mm_paxos import MMPaxos
 from .grid import ARRAY, SIMULATED, Job
 from .rows import ERROR, INVALID, LOST, TIMEOUT, Row
 from .topologies import build_graph
-from .used_files import Digests, used_files, watching_files
 
 MAX_EXACT_PROCESSES = 40
 """The largest graph, in processes, whose exact tolerance the solver computes. That takes a few seconds."""
@@ -76,7 +76,7 @@ def measure(job: Job) -> Measured:
 
 
 def find_used_files(job: Job) -> Digests:
-    """Return the files that the start of a live point reads in the simulator. No hook sees what Ray's actors read."""
+    """Return the files that the start of a live point uses in the simulator, which also loads its module anew."""
     settings = replace(job.settings, engine=SIMULATED, transport="auto", max_events=MAX_REHEARSED_EVENTS)
     return measure(replace(job, settings=settings)).files or {}
 
@@ -107,7 +107,8 @@ def measure_live(job: Job) -> Measured:
     """Run a point on Ray, with this process as the driver."""
     started = Event()
     try:
-        return Measured(result_row(job, record_run(_experiment(job), on_start=started.set).result()))
+        recording = record_run(_experiment(job), on_start=started.set, watches_files=job.protocol.is_user_code)
+        return Measured(result_row(job, recording.result()), files=as_local(recording.files))
     except Exception as error:
         return Measured(failure_row(job, error, started.is_set()))
 

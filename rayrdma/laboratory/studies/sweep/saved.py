@@ -11,13 +11,13 @@ import msgspec
 from rayrdma.laboratory.faults.listing import list_briefly
 from rayrdma.laboratory.results.quantities import format_count
 from rayrdma.laboratory.results.result import BLOCKED, UNKNOWN
+from rayrdma.laboratory.used_files import Digests, have_changed
 from rayrdma.model.errors import UsageError
 from rayrdma.version import VERSION
 
 from .grid import LIVE, Grid
-from .rows import INVALID, LOST, TIMEOUT, Point, Row
+from .rows import ERROR, INVALID, LOST, TIMEOUT, Point, Row
 from .table import Table, write_file
-from .used_files import Digests, have_changed
 
 RESULTS, OUTDATED, REPLAYS, FILES = "results.csv", "outdated.csv", "replays", "files.json"
 EDITED = "edited"
@@ -112,6 +112,8 @@ class SavedRows:
         has_other_limits = (row.timeout, row.max_events) != (settings.timeout, settings.max_events)
         # Up to 0.5.0, a failure after the start could be called invalid, and the loss of an actor blocked.
         if row.version != VERSION and (row.verdict == INVALID or (row.engine, row.verdict) == (LIVE, BLOCKED)):
+            return True
+        if (row.engine, row.verdict) == (LIVE, ERROR):  # an actor that raises an error reports no files
             return True
         return row.verdict == LOST or (has_other_limits and row.verdict in (TIMEOUT, UNKNOWN))
 

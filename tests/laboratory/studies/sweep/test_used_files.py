@@ -14,7 +14,7 @@ from rayrdma.laboratory.studies.sweep.measure import Measured
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("undrawn")]
 SOURCE = """
-import importlib, pathlib, threading
+import glob, importlib, os, pathlib, threading
 from rayrdma import Protocol
 {top}
 class Mine(Protocol):
@@ -66,6 +66,21 @@ def test_a_file_that_was_missing_counts_once_it_exists():
     Path("rule.txt").write_text("True")
     with pytest.warns(UserWarning, match="a file of mine has changed"):
         assert sweep().verdicts == {"decided": 2}
+
+
+@pytest.mark.parametrize(
+    "agrees", ["not os.path.exists('flags/a')", "not pathlib.Path('flags/a').is_file()", "not glob.glob('flags/*')"]
+)
+def test_a_file_that_is_only_looked_for_counts_but_its_content_does_not(agrees):
+    write(agrees)
+    Path("flags").mkdir()
+    assert sweep().verdicts == {"decided": 2}
+    Path("flags/a").touch()
+    with pytest.warns(UserWarning, match="a file of mine has changed"):
+        assert sweep().verdicts == {"violated": 2}
+    Path("flags/a").write_text("more")
+    Path("unrelated").touch()
+    assert sweep().new_runs == 0
 
 
 def test_what_a_point_writes_does_not_count():
