@@ -9,7 +9,7 @@ from typing import Annotated, Any
 
 import typer
 
-from rayrdma.cli.output import print_command_result, progress_reporter, warn, warn_unused, warnings_as_lines
+from rayrdma.cli.output import print_command_result, progress_reporter, refuse_unused, warnings_as_lines
 from rayrdma.clusters.capacity import format_byte_count
 from rayrdma.clusters.nic import NicCache
 from rayrdma.clusters.tolerance import analyse
@@ -108,9 +108,11 @@ def scale(
         chosen |= {"--inputs": inputs != ScaleConfig.inputs, "--max-rounds": max_rounds != ScaleConfig.max_rounds}
         chosen |= {"--shards": shards is not None, "--address": address is not None}
         if ignored := [option for option, is_given in chosen.items() if is_given]:
-            warn(f"mm-paxos ignores {' and '.join(ignored)}; did you mean --protocol {HybridBenOr.name}?")
+            raise UsageError(
+                f"mm-paxos has no {' and no '.join(ignored)}; omit that, or use --protocol {HybridBenOr.name}"
+            )
     else:
-        warn_unused(engine, {"--address": address})
+        refuse_unused(engine, {"--address": address})
     # Only the result may need it, but a missing extra must not waste a long run.
     importlib.import_module("scipy")
 

@@ -16,7 +16,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 
 from rayrdma.cli.codes import INTERRUPTED
 from rayrdma.laboratory.inputs.scenario import ENGINES
-from rayrdma.model.errors import RayrdmaError
+from rayrdma.model.errors import RayrdmaError, UsageError
 from rayrdma.terminal import console as stdout_console
 
 T = TypeVar("T")
@@ -119,8 +119,8 @@ def warnings_as_lines() -> Iterator[None]:
         warn(line)
 
 
-def warn_unused(engine: str, ray_options: Mapping[str, object], simulator_options: Mapping[str, object] = {}) -> None:
-    """Warn about options that were passed but that the selected engine ignores.
+def refuse_unused(engine: str, ray_options: Mapping[str, object], simulator_options: Mapping[str, object] = {}) -> None:
+    """Raise UsageError for options that the selected engine would ignore, so that it would test something else.
 
     Args:
         engine: the selected engine, ``ray`` or ``sim``.
@@ -131,7 +131,7 @@ def warn_unused(engine: str, ray_options: Mapping[str, object], simulator_option
         ("Ray", "sim", simulator_options) if engine == "ray" else ("the simulator", "ray", ray_options)
     )
     if engine in ENGINES and (given := [name for name, value in options.items() if value]):
-        warn(f"{this} ignores {' and '.join(given)}; did you mean --engine {other}?")
+        raise UsageError(f"{this} has no {' and no '.join(given)}; omit that, or use --engine {other}")
 
 
 def print_command_result(found: T, as_json: bool, show: Callable[[Console, T], None]) -> None:

@@ -11,7 +11,7 @@ from typing import Annotated
 
 import typer
 
-from rayrdma.cli.output import print_command_result, progress_reporter, warn, warn_unused
+from rayrdma.cli.output import print_command_result, progress_reporter, refuse_unused, warn
 from rayrdma.clusters.placement import MAX_DEFAULT_ACTORS
 from rayrdma.laboratory import experiment
 from rayrdma.laboratory.experiment import Experiment, RunConfig, ScalingConfig
@@ -128,6 +128,13 @@ def run(
     out: Out = Path("runs"),
 ) -> int:
     """Run a protocol and verify the run with the protocol's checks."""
+    defaults = RunConfig()
+    ray_options = {
+        "--address": address,
+        "--transport": transport != defaults.transport,
+        "--timeout": timeout != defaults.timeout,
+    }
+    refuse_unused(engine, ray_options, {"--schedule": schedule != defaults.schedule})
     check_size(processes or 0, memories or 0)  # before a graph of that size is built
     graph_seed = seed if graph_seed is None else graph_seed
     graph = optional_topology(
@@ -150,13 +157,6 @@ def run(
     with _verdict_first(as_json), progress_reporter(lines=is_large and not as_json) as report:
         result = planned.run(lambda done, rounds: report("running rounds", done, rounds), activity=report)
     _print_result(result, as_json)
-    defaults = RunConfig()
-    ray_options = {
-        "--address": address,
-        "--transport": transport != defaults.transport,
-        "--timeout": timeout != defaults.timeout,
-    }
-    warn_unused(engine, ray_options, {"--schedule": schedule != defaults.schedule})
     if result.never_struck:
         unit = "seconds" if engine == "ray" else "delays"
         warn(

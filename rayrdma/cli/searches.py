@@ -9,7 +9,7 @@ from typing import Annotated
 import msgspec
 import typer
 
-from rayrdma.cli.output import print_command_result, progress_reporter, warn_unused
+from rayrdma.cli.output import print_command_result, progress_reporter, refuse_unused
 from rayrdma.laboratory.checks.history import read_history
 from rayrdma.laboratory.checks.linearizability import check_linearizability
 from rayrdma.laboratory.inputs.scenario import check_size
@@ -121,7 +121,7 @@ def explore(
             )
         print_command_result(exploration.with_json_results(explored) if as_json else explored, as_json, show_exhaustion)
         return explored.exit_code
-    warn_unused(engine, {"--address": address})
+    refuse_unused(engine, {"--address": address})
     with progress_reporter(lines=False) as report:
         found = exploration.explore(
             protocol,

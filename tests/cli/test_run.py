@@ -98,10 +98,10 @@ def test_a_large_run_in_which_nobody_crashes_does_not_succeed(
     ],
     ids=lambda command: command[0],
 )
-def test_an_address_that_the_simulator_ignores_is_said_so(rayrdma: Command, command: list[object]) -> None:
+def test_an_address_that_the_simulator_would_ignore_is_refused(rayrdma: Command, command: list[object]) -> None:
     finished = rayrdma(*command, "--address", "127.0.0.1:9", "--json")
-    warning = "rayrdma: warning: the simulator ignores --address; did you mean --engine ray?\n"
-    assert (finished.code, finished.errors) == (0, warning)
+    assert finished.code == 64
+    assert "the simulator has no --address; omit that, or use --engine ray" in finished.errors
 
 
 def test_a_blocked_run_ends_with_2_and_names_the_wait(rayrdma: Command) -> None:

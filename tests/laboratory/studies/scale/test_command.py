@@ -107,6 +107,6 @@ def test_an_option_that_mm_paxos_ignores_is_named(rayrdma: Command) -> None:
     options = "--protocol", "mm-paxos", "--topology", "ring", "--processes", 20, "--json"
     assert rayrdma("scale", *options).errors == ""
     assert (
-        "mm-paxos ignores --arrival and --shards"
+        "mm-paxos has no --arrival and no --shards"
         in rayrdma("scale", *options, "--arrival", "synchronous", "--shards", 2).errors
     )
