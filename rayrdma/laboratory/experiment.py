@@ -24,7 +24,7 @@ from rayrdma.clusters.placement import Placement
 from rayrdma.laboratory.faults.byzantine import RENAMED_BEHAVIOURS
 from rayrdma.laboratory.faults.plan import Byzantine, CrashSet, Fault, MachineCrash, Partition, expand_node_faults
 from rayrdma.laboratory.inputs.event_limit import check_event_limit
-from rayrdma.laboratory.inputs.reference import LOGS, check_protocol, resolve
+from rayrdma.laboratory.inputs.reference import LOGS, check_protocol, refuse_misnamed_checks, resolve
 from rayrdma.laboratory.inputs.scenario import ENGINES, Scenario, check_choice, check_size
 from rayrdma.laboratory.results.recording import Recording
 from rayrdma.laboratory.results.repetition import check_repeatable, in_new_processes, is_user_code
@@ -154,6 +154,7 @@ class Experiment:
         if self.config.max_events is not None:
             check_event_limit(self.config.max_events)
         protocol = resolve(self.protocol) if isinstance(self.protocol, str) else check_protocol(self.protocol)
+        refuse_misnamed_checks(protocol)
         topology = self.scaling.topology
         if isinstance(topology, str):
             raise UsageError(

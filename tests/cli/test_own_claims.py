@@ -125,6 +125,8 @@ def test_no_run_has_fewer_processes_than_the_protocol_needs(rayrdma: Command) ->
     ("instead", "why"),
     [
         ("checks = (lambda observation: False,)", "returned False; return a rayrdma.Violation, or None"),
+        ("check = (lambda observation: None,)", "ForFour.check would never be checked; write: checks = (my_check,)"),
+        ("cheks = lambda observation: None", "ForFour.cheks would never be checked; write: checks = (my_check,)"),
         ("checks = a1_one_value_a_ballot", "ForFour.checks is not a tuple of functions; write: checks = (my_check,)"),
         ("checks = (lambda observation: observation.trace.clear(),)", "raised AttributeError: 'tuple' object has no"),
         ("messages = (int,)", "int is not a message class; subclass rayrdma.Record"),

@@ -6,6 +6,7 @@ A protocol reference may override class attributes: ``my.py:Quorums,f=2`` is ``Q
 from __future__ import annotations
 
 import copyreg
+import difflib
 import inspect
 from abc import ABCMeta
 from collections.abc import Iterable, Sequence
@@ -157,6 +158,19 @@ def check_protocol(protocol: object) -> type[Protocol]:
             "write: problem = (my_check,), or problem = rayrdma.k_set_agreement(2)"
         )
     return protocol
+
+
+def refuse_misnamed_checks(protocol: type[Protocol]) -> None:
+    """Raise UsageError if a protocol lists checks under a name such as ``check``, where they would never run."""
+    used = *protocol.problem, *getattr(protocol, "checks", ())
+    for name, value in inspect.getmembers_static(protocol):
+        # A function without ``self`` is no method.
+        is_single = inspect.isfunction(value) and value.__code__.co_argcount == 1
+        listed = (value,) if is_single and value.__code__.co_varnames[0] != "self" else value
+        if name.startswith("_") or not _are_checks(listed) or all(each in used for each in listed):
+            continue
+        if meant := difflib.get_close_matches(name.lower(), ("checks", "problem"), 1, 0.8):
+            raise UsageError(f"{_name(protocol)}.{name} would never be checked; write: {meant[0]} = (my_check,)")
 
 
 def _are_checks(checks: object) -> bool:

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from rayrdma.laboratory.checks.registry import demands_trace
-from rayrdma.laboratory.inputs.reference import check_protocol, resolve
+from rayrdma.laboratory.inputs.reference import check_protocol, refuse_misnamed_checks, resolve
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.laboratory.log_harness.replicated_log import ReplicatedLog
 from rayrdma.laboratory.results.repetition import check_repeatable
@@ -103,6 +103,7 @@ def explore_all(
         UsageError: an argument is invalid, or the protocol never terminates.
     """
     protocol_class = resolve(protocol) if isinstance(protocol, str) else check_protocol(protocol)
+    refuse_misnamed_checks(protocol_class)
     check_kinds(faults)
     if issubclass(protocol_class, ReplicatedLog):
         raise UsageError(

@@ -20,7 +20,7 @@ from rayrdma.laboratory.checks.goals import demanded_goals, goals_of
 from rayrdma.laboratory.faults.behaviour import Behaviour
 from rayrdma.laboratory.faults.byzantine import check_behaviour_fits, resolve_behaviour
 from rayrdma.laboratory.faults.plan import Byzantine
-from rayrdma.laboratory.inputs.reference import check_protocol, reference_to, resolve
+from rayrdma.laboratory.inputs.reference import check_protocol, reference_to, refuse_misnamed_checks, resolve
 from rayrdma.laboratory.inputs.scenario import ENGINES, check_choice
 from rayrdma.laboratory.results.finding import record_finding
 from rayrdma.laboratory.results.repetition import check_repeatable
@@ -190,6 +190,7 @@ def explore(
     """
     check_choice("engine", engine, ENGINES)
     checked = resolve(protocol) if isinstance(protocol, str) else check_protocol(protocol)
+    refuse_misnamed_checks(checked)
     if byzantine:
         faults = [*(kind for kind in faults if kind != BYZANTINE), _attacks(checked, byzantine, engine)]
     shape = choose_shape(checked, processes, memories, topology, max_events)
