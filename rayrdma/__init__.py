@@ -239,7 +239,11 @@ def __getattr__(name: str) -> Any:
         found = globals()[name] = getattr(import_module(f"{__name__}.{_MODULE[name]}"), name)
         return found
     if name == "__all__":
-        return [*_PUBLIC_NAMES, "together"] if accepts_old_names() else _PUBLIC_NAMES
+        if accepts_old_names():
+            return [*_PUBLIC_NAMES, "together"]
+        # ``import *`` must not replace the standard module of that name, if the importer has it already.
+        has_module = isinstance(sys._getframe(1).f_globals.get("random"), type(sys))
+        return [each for each in _PUBLIC_NAMES if not (has_module and each == "random")]
     if name == "together" and accepts_old_names():
         return __getattr__("transaction")
     try:

@@ -268,3 +268,9 @@ def test_actors_and_clusters_are_seen_inside_the_package() -> None:
 def test_the_framework_reads_no_clock_that_a_test_can_freeze() -> None:
     files = (file for file in (Path(__file__).parents[1] / "actors/replicated").rglob("*.py"))
     assert [file.name for file in files if re.search(r"(?<!`)\btime\.monotonic", file.read_text())] == []
+
+
+@pytest.mark.parametrize(("before", "kind"), [("import random", "module"), ("", "function")])
+def test_importing_everything_keeps_the_standard_random(before: str, kind: str) -> None:
+    exec(f"{before}\nfrom rayrdma import *", namespace := {})
+    assert type(namespace["random"]).__name__ == kind
