@@ -15,7 +15,7 @@ from rayrdma.clusters.nic import NicCache
 from rayrdma.clusters.tolerance import analyse
 from rayrdma.laboratory.inputs.scenario import check_choice
 from rayrdma.laboratory.studies.scale.result import show_scale
-from rayrdma.laboratory.studies.topology import show_tolerance
+from rayrdma.laboratory.studies.topology import as_json_object, show_tolerance
 from rayrdma.model.errors import UsageError
 from rayrdma.protocols.hybrid_ben_or import HybridBenOr
 from rayrdma.protocols.mm_paxos import MMPaxos
@@ -60,7 +60,7 @@ def topology(
         graph = read_topology(name, processes, degree, offsets, sizes, file, columns, seed)
         with warnings_as_lines():  # the solver warns if it crashes
             tolerance = analyse(graph, seconds=seconds, seed=seed)
-    print_command_result(tolerance, as_json, show_tolerance)
+    print_command_result(as_json_object(tolerance), as_json, lambda console, _: show_tolerance(console, tolerance))
     return 0
 
 

@@ -122,6 +122,7 @@ def test_a_path_gives_the_same_graph_as_the_file_option(rayrdma: Command) -> Non
 def test_a_built_in_name_wins_over_a_file(rayrdma: Command) -> None:
     Path("petersen").write_text("Ann,Bob\n")
     assert rayrdma("topology", "petersen", "--json").json["n"] == 10
+    assert rayrdma("topology", "petersen", "--json").json["byzantine"] == 4
 
 
 def test_a_wrong_path_is_reported_as_a_file(rayrdma: Command) -> None:

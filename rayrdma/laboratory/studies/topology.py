@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from typing import Any
 
+import msgspec
 from rich.console import Console
 
 from rayrdma.clusters.tolerance import Bound, CutBound, Expansion, Tolerance
@@ -18,6 +20,12 @@ KIND_LABELS = {"exact": "exact", "certified": "certified: at least", "attack": "
 def show_tolerance(console: Console, tolerance: Tolerance) -> None:
     """Print a summary of a graph and the crashes that it tolerates."""
     show_facts(console, tolerance.topology, ("", ""), _lines(tolerance), width=16)
+
+
+def as_json_object(tolerance: Tolerance) -> dict[str, Any]:
+    """Return what `show_tolerance` prints, for ``--json``."""
+    byzantine = byzantine_tolerance(tolerance.n, tolerance.partition_bound.value)
+    return msgspec.structs.asdict(tolerance) | {"byzantine": byzantine}
 
 
 def _lines(of: Tolerance) -> Iterator[tuple[str, str]]:
