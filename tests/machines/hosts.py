@@ -30,13 +30,10 @@ def missing() -> str | None:
 
 
 def _may_make_machines() -> bool:
-    """Whether this user may make a network, and the other parts of a machine."""
+    """Whether this user may make the namespaces of a machine. Any failure after that is one of the tests."""
     own = ["unshare", "--mount", "--pid", "--uts", "--fork", "mount", "-t", "proc", "proc", "/proc"]
-    cut = ["ip", "netns", "exec", f"{CLUSTER}-switch", "nft", "add", "table", "inet", "cut"]
-    steps = ([MACHINES, "up", "0"], cut, own)
-    tried = [subprocess.run(command, env=ENVIRONMENT, capture_output=True) for command in steps]
-    on_machines("down")
-    return not any(done.returncode for done in tried)
+    cut = ["unshare", "--net", "nft", "add", "table", "inet", "cut"]
+    return not any(subprocess.run(command, env=ENVIRONMENT, capture_output=True).returncode for command in (own, cut))
 
 
 @contextlib.contextmanager
