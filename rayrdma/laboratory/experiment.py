@@ -32,11 +32,13 @@ from rayrdma.laboratory.results.replay import NotReproduced, Replay, explain_cha
 from rayrdma.laboratory.results.result import Result
 from rayrdma.laboratory.simulator.determinism import DEPENDS_ON_HASHES, TraceLines
 from rayrdma.laboratory.simulator.engine import SimulatedRound, simulate
+from rayrdma.model.boundary import MAX_MESSAGE_BYTES, UNFIT_ERRORS
 from rayrdma.model.errors import ProtocolError, RayrdmaError, UsageError
 from rayrdma.model.graph import Graph, complete
 from rayrdma.model.protocol import Protocol
-from rayrdma.model.regions import Value
+from rayrdma.model.regions import ENCODE, Value
 from rayrdma.model.trace import encode_trace
+from rayrdma.protocols.pbft import PBFT
 
 if TYPE_CHECKING:
     from rayrdma.clusters.topology import Topology  # imports NumPy, which runs without a graph do not need
@@ -181,6 +183,8 @@ class Experiment:
             raise UsageError(f"{proposers} {who} need {proposers} inputs, one each; {len(inputs)} were given")
         if protocol.clients:
             inputs = ("",) * n + inputs
+        if self.faults or (self.config.engine, self.config.schedule) != ("sim", "constant"):  # or else no view changes
+            _check_view_change_fits(protocol, inputs)
         memories = self.scaling.memories
         if memories is None:
             memories = n if protocol.needs_graph else 3 * protocol.sets if protocol.needs_memories else 0
@@ -368,6 +372,22 @@ def _refers_to_node(fault: Fault | MachineCrash | CrashSet) -> bool:
     if isinstance(fault, Partition):
         return any(name.startswith("node") for side in fault.sides for name in side)
     return isinstance(fault, MachineCrash)
+
+
+def _check_view_change_fits(protocol: type[Protocol], inputs: Sequence[Value]) -> None:
+    """Raise UsageError if PBFT would exceed the limit of a message, which it would do only after a view change."""
+    if not issubclass(protocol, PBFT):
+        return
+    try:
+        longest = max(inputs, key=lambda value: len(ENCODE(value)))
+        size = protocol.largest_proposal_bytes(len(inputs), longest)
+    except UNFIT_ERRORS:  # the scenario refuses such an input
+        return
+    if size > MAX_MESSAGE_BYTES:
+        raise UsageError(
+            f"with {len(inputs):,} processes, a view change of {protocol.name} needs a message of {size:,} bytes, "
+            f"and the limit is {MAX_MESSAGE_BYTES >> 20} MiB; use fewer processes, or shorter inputs"
+        )
 
 
 def _complete_graph(n: int) -> Graph:

@@ -1,6 +1,7 @@
 """Records the files that a point imports, reads, lists or looks for, so that a sweep notices an edit of one of them.
 
-The sweep's `code_digest` covers the code that a protocol names, which may have no file. Only a run shows what else it loads.
+The sweep's `code_digest` covers the code that a protocol names, which may have no file. Only a run shows what
+else it loads.
 """
 
 from __future__ import annotations

@@ -18,8 +18,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from rayrdma.model.regions import Record, Value
-from rayrdma.model.signatures import Signed
+from rayrdma.model.regions import ENCODE, Record, Value
+from rayrdma.model.signatures import SIGNATURE_BYTES, Signed
 
 from .views import VIEW_CHANGE, Ballot, Certificate, Decided, ViewProtocol, Vote, same
 
@@ -64,6 +64,14 @@ class PBFT(ViewProtocol):
     def quorum_of(cls, n: int) -> int:
         # With ceil((n + f + 1) / 2), any two quorums share at least f + 1 processes, one of which is correct.
         return (n + cls.tolerates(n, 0).processes) // 2 + 1
+
+    @classmethod
+    def largest_proposal_bytes(cls, n: int, value: Value) -> int:
+        """Return the size of a proposal after a view change, which has a quorum of locks of a quorum of votes."""
+        ballot, quorum = Ballot(0, value), cls.quorum_of(n)
+        vote = Signed(n - 1, PREPARE, ballot, bytes(SIGNATURE_BYTES))
+        change = Signed(n - 1, VIEW_CHANGE, Change(1, Certificate(ballot, (vote,) * quorum)), vote.signature)
+        return len(ENCODE(Proposal(vote, (change,)))) + quorum * len(ENCODE(change))
 
     def certified(self, phase: str, certificate: Certificate) -> None:
         if phase == COMMIT:
