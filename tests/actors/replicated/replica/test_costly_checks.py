@@ -291,11 +291,14 @@ def test_an_unchecked_first_call_that_differs_on_each_replica_is_repaired_prompt
 
 
 @each_kind
-def test_replicas_agree_again_if_the_leader_dies_before_such_a_call_is_audited(options):
+def test_calls_fail_if_the_leader_dies_before_such_a_call_is_audited(options):
     with SimulatedCluster(storage=False) as cluster:
         actor = filled(cluster, options)
         actor.stamp()
         cluster.kill_leader(actor)
+        with pytest.raises(rayrdma.StateDiverged, match=r"two replays of .*Table\.stamp"):
+            actor.get()
+        rayrdma.accept_state(actor)
         kept = actor.get()
         cluster.advance(5)
         assert "Table.stamp" in str(actor.status().nondeterministic)
