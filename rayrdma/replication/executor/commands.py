@@ -35,7 +35,6 @@ class MethodInfo:
         was_rolled_back: whether that was its latest checked call, so that a retry is checked at any cost.
         flagged_in_a_row: how many of its latest calls on this leader have done something unknown.
         large_trials: how many calls were tried on a state of `COSTLY_CHECK_BYTES` or more.
-        needs_set_for_trial: whether a call has found the state too slow to pickle for a trial without a reason.
         is_on_trial: whether this follower has a trial of it that is running, lost, or failed but not logged.
         has_lost_trial: whether a trial in a fork has failed, so that this follower tries the next call itself.
         number: the largest integer argument that is known not to exceed an explicit ``state_bytes``.
@@ -54,7 +53,6 @@ class MethodInfo:
     was_rolled_back: bool = False
     flagged_in_a_row: int = 0
     large_trials: int = 0
-    needs_set_for_trial: bool = False
     is_on_trial: bool = False
     has_lost_trial: bool = False
     number: int = 0

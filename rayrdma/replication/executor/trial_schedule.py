@@ -1,4 +1,8 @@
-"""Decides which calls of a costly state get a trial, and gives it to them while they are replayed (rule E5)."""
+"""Decides which calls of a costly state get a trial, and gives it to them while they are replayed (rule E5).
+
+With ``replicas=1`` or ``verify=True``, the leader makes those trials itself, and the caller waits. A call is not tried
+if its copy would need a tail of over 256 commands.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,6 @@ from rayrdma.replication.executor.commands import COSTLY_CHECK_BYTES, Actors, Me
 from rayrdma.replication.executor.follower import Follower
 from rayrdma.replication.executor.follower_trials import Verdict
 from rayrdma.replication.serde.sets import has_own_set
-from rayrdma.replication.state_machine.background_copy import is_slow_to_pickle
 from rayrdma.replication.state_machine.outcomes import StateDigester, state_digest
 from rayrdma.replication.state_machine.verifier import MethodNames
 
@@ -90,22 +93,17 @@ class TryingFollower(Follower):
 
         Followers share the leader's order of sets, so only a trial shows what a restore would do with them.
         """
-        instance = self.instance_of(actors[0])
-        growth_bytes = info.bytes_per_call + len(command[1])
         size = self.measured_size(actors[0])
+        if info.large_trials * max(size, COSTLY_CHECK_BYTES) >= REPEATED_TRIAL_BYTES:
+            return False
         with self.inspecting(actors[0]):
-            if max(size, growth_bytes) < COSTLY_CHECK_BYTES and self.is_below(actors, COSTLY_CHECK_BYTES):
-                if info.calls > 1 and not info.needs_set_for_trial:
-                    info.needs_set_for_trial = is_slow_to_pickle(instance)
-                return info.calls == 1 or not info.needs_set_for_trial or self._holds_set(actors[0])
-            if info.large_trials * max(size, COSTLY_CHECK_BYTES) >= REPEATED_TRIAL_BYTES:
-                return False
             has_set = self._holds_set(actors[0])
-        info.large_trials += has_set
+        info.large_trials += has_set and max(size, info.bytes_per_call + len(command[1])) >= COSTLY_CHECK_BYTES
         return has_set
 
     def _holds_set(self, actor: str) -> bool:
         # A search touches every object, so each waiting child would keep a copy of them. A needless trial costs less.
         if actor != self._last_with_set or self.trials is None or not self.trials.is_pending:
-            self._last_with_set = actor if has_own_set(self.instance_of(actor)) else None
+            instance = self.instance_of(actor)  # a pool loads a member only for its first call
+            self._last_with_set = actor if instance is None or has_own_set(instance) else None
         return actor == self._last_with_set
