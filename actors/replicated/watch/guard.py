@@ -18,10 +18,15 @@ from rayrdma.replication.state_machine.execution import Execution
 class EffectGuard(ProfileHook):
     """A hook that raises where the leader's would flag the call."""
 
+    def _on_unseen(self, what: str, lines: frozenset[int], frame: FrameType) -> None:
+        self._on_unknown(what, frame)  # the tracer that would follow the lines is needed to raise
+
+    def _await_setup(self, *_: Any) -> None:
+        """Do nothing, for the same reason. Nobody asks a guard for changes."""
+
     def _on_unknown(self, what: str, frame: FrameType) -> None:
         if not self._is_for_method(frame):
             return
-        self._entered.clear()  # the next task in the same function must be stopped too
         tracer, caller = gettrace(), frame.f_back or frame
 
         def install_again(*_: Any) -> None:

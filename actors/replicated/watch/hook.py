@@ -7,22 +7,31 @@ the variables that each function of the user names. Those variables are compared
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable
+from dis import opmap
 from functools import partial
+from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from io import IOBase
 from operator import call
-from os import environ
-from sys import _getframe, getprofile, modules, setprofile
-from types import CodeType, FrameType, ModuleType
+from sys import _getframe, getprofile, modules, setprofile, version_info
+from types import CodeType, FrameType, MethodType, ModuleType
 from typing import Any, TypeVar
 
 from rayrdma.actors.replicated.code.packages import package_of
 from rayrdma.actors.replicated.determinism.callers import PER_PROCESS_WORK, CallerRule
-from rayrdma.actors.replicated.watch.known import OUTPUT_PACKAGES, Known, Origin, builtin_name, is_outside_file
-from rayrdma.actors.replicated.watch.named_values import CachedResult, Names, Variable
-from rayrdma.actors.replicated.watch.outside_state import ATOMS, MAX_COMPARED_ITEMS, Contents, Place
-from rayrdma.replication.serde.process_settings import Setting, changed_settings, read_settings
+from rayrdma.actors.replicated.watch.changes import Changes
+from rayrdma.actors.replicated.watch.closed import ClosedCallTests
+from rayrdma.actors.replicated.watch.frames import FrameWatch
+from rayrdma.actors.replicated.watch.known import (
+    OUTPUT_PACKAGES,
+    STAND_INS,
+    Known,
+    Origin,
+    builtin_name,
+    is_outside_file,
+)
+from rayrdma.actors.replicated.watch.named_values import Names, Variable
+from rayrdma.actors.replicated.watch.outside_state import ATOMS, CACHED, MISSING, Contents, is_cache
 from rayrdma.replication.state_machine.execution import Execution
 from rayrdma.replication.state_machine.interruption import find_interruption
 
@@ -40,7 +49,11 @@ _SETTERS = frozenset(
     | {f"numpy.{core}._ufunc_config.seterr" for core in ("core", "_core")}
 )
 """The functions that may change a setting of the process."""
-_VARIABLE_REMEDY = "keep the value in self, load it with functools.cache, or put 'cache' in the name of a cache"
+_REPLACERS = {"sys.setprofile", *["_lsprof.Profiler.enable"] * (version_info < (3, 12))}
+"""The functions that replace the hook. Later versions of cProfile work beside it."""
+_REPLACED = "the profile hook, which finds changes outside self; use a sampling profiler, such as py-spy"
+_SUSPENDS = CO_GENERATOR | CO_COROUTINE | CO_ASYNC_GENERATOR
+_LOOP_JUMPS = frozenset(code for name, code in opmap.items() if "BACKWARD" in name and "NO_INTERRUPT" not in name)
 
 
 class _Verdicts:
@@ -51,6 +64,7 @@ class _Verdicts:
         handlers: by id, what to do when any other function starts.
         quiet_functions, quiet_methods: the compiled ones that are known. A method is a class and a name.
         contents: the latest record of each variable's value.
+        caches: that of each cached function's results, by its code.
     """
 
     def __init__(self, cls: type) -> None:
@@ -60,7 +74,9 @@ class _Verdicts:
         self.code: list[CodeType] = []  # keeps the ids from being reused
         self.quiet_methods: set[tuple[type, str]] = set()
         self.quiet_functions: set[Any] = set()
-        self.contents: dict[tuple[int, str, bool], Contents] = {}
+        self.contents: dict[tuple[int, str], Contents] = {}
+        self.caches: dict[CodeType, Contents] = {}
+        self.closed_call_tests = ClosedCallTests(cls)
 
 
 class ProfileHook:
@@ -74,25 +90,30 @@ class ProfileHook:
         self._hook = self._on_event
         self._skipped: FrameType | None = None  # the hook ignores all events until this frame returns
         self._importing: list[tuple[Names, FrameType]] = []  # the functions of the command that may load a module
-        self._entered: set[Names] = set()  # those whose variables the command has recorded
-        self._variables: dict[tuple[int, str], tuple[Place, Any]] = {}  # with their values before the command
-        self._contents: dict[Contents, str] = {}  # with their variables' labels
-        self._settings: tuple[dict[str, Setting], dict[str, str]] | None = None
-        self._change = ""  # one that was found before a step
+        self._entered: dict[Names, list[tuple[Variable, str]]] = {}  # with the results of `_add_variables`
+        self._finished: set[int] = set()  # the ids of the functions that need no more attention in this call
+        self._changes: Changes | None = None
+        self._frames = FrameWatch()
+        self._change = ""  # one that was found before the command's end
         self._verdicts = _Verdicts(object)
 
     def run(self, cls: type, function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
         """Call a function of an actor under the hook. In a pool, it may call another actor."""
-        outer, outer_hook = (self._verdicts, self._skipped), getprofile()
-        self._verdicts, self._skipped = self._by_class.get(cls) or self._add_class(cls), None
+        verdicts = self._by_class.get(cls) or self._add_class(cls)
+        if type(function) is MethodType and not kwargs:
+            is_closed = verdicts.closed_call_tests[function.__func__]
+            if is_closed is not None and is_closed(function.__self__, args):
+                return function(*args)
+        outer, outer_hook = (self._verdicts, self._skipped, self._finished), getprofile()
+        self._verdicts, self._skipped, self._finished = verdicts, None, set()
         setprofile(self._hook)
         try:
             return function(*args, **kwargs)
         finally:
             own_hook, _ = map(_CALL, _GET_AND_REMOVE)
             if own_hook is not self._hook:
-                self._flag("replaces the profile hook, so that nothing shows what else it does")
-            self._verdicts, self._skipped = outer
+                self._flag("loses the profile hook, so that nothing shows what else it does")
+            self._verdicts, self._skipped, self._finished = outer
             if outer_hook is not None:  # cProfile's hook is an object that cannot be called
                 setprofile(outer_hook) if callable(outer_hook) else outer_hook.enable()
 
@@ -107,10 +128,12 @@ class ProfileHook:
                 self._skipped = None
                 if self._importing:
                     self._inspect(self._after_import)
+            if frame in self._frames.on_return:
+                self._inspect(self._frames.leave, frame, called)
         elif self._skipped is not None:
             return
         elif event == "call":
-            if (key := id(frame.f_code)) not in self._verdicts.quiet_code:
+            if (key := id(frame.f_code)) not in self._verdicts.quiet_code and key not in self._finished:
                 self._inspect(self._verdicts.handlers.get(key) or self._learn_function, frame)
         elif event == "c_call" and type(called.__self__) not in _QUIET_TYPES:  # noqa: SIM102
             if called not in self._verdicts.quiet_functions:
@@ -129,7 +152,10 @@ class ProfileHook:
         if len(verdicts.code) >= MAX_FUNCTIONS:
             self._by_class.pop(verdicts.cls, None)
         verdicts.code.append(code)
-        if (handler := self._handler_for(code, frame.f_globals)) is None:
+        handler = self._handler_for(code, frame.f_globals)
+        if code in verdicts.caches:
+            handler = partial(self._on_cache_miss, handler)
+        if handler is None:
             verdicts.quiet_code.add(id(code))
         else:
             verdicts.handlers[id(code)] = handler
@@ -137,16 +163,18 @@ class ProfileHook:
 
     def _handler_for(self, code: CodeType, namespace: dict[str, Any]) -> Callable[[FrameType], object] | None:
         module, known = namespace.get("__name__", ""), self._verdicts.known
+        if (replaced := STAND_INS.get(f"{module}.{code.co_qualname}")) is not None:
+            return lambda frame: self._on_unknown(f"calls {replaced}", frame.f_back or frame)
         if _CALLERS.excludes(module):
             return partial(setattr, self, "_skipped")
         if f"{module}.{code.co_qualname}" in _SETTERS:
-            return self._record_settings
+            return lambda _: self._record().add_settings()
         if not known.has_function(module, code.co_qualname):
             return partial(self._on_unknown, f"calls {module}.{code.co_qualname}")
         if known.origin(module) is Origin.KNOWN:
             return None
         names = Names(code, namespace, self._verdicts.cls, known)
-        return partial(self._enter, names) if names.variables or names.missing_modules else None
+        return partial(self._enter, names) if names.variables or names.missing_modules or names.may_store else None
 
     def _on_builtin(self, frame: FrameType, function: Any) -> None:
         verdicts, owner = self._verdicts, function.__self__
@@ -154,8 +182,13 @@ class ProfileHook:
         if (type(owner), function.__name__) in verdicts.quiet_methods or str(caller).startswith("rayrdma."):
             return
         name = builtin_name(function)
+        if name in _REPLACERS and self._is_for_method(frame):
+            self._change = self._change or _REPLACED
         if name in _SETTERS:
-            self._record_settings(frame)
+            self._record().add_settings()
+        elif name in ("_contextvars.ContextVar.set", "_contextvars.ContextVar.reset"):
+            if verdicts.known.origin(caller) is Origin.USER and not is_cache(owner.name):
+                self._record().add_context_variable(owner, is_reset=name.endswith("reset"))
         elif issubclass(type(owner), IOBase) and name.startswith("_io."):
             if is_outside_file(owner):
                 self._on_unknown(f"calls {function.__name__} on an open file", frame)
@@ -188,25 +221,101 @@ class ProfileHook:
         if not (self._execution.effect or self._execution.is_replay):
             self._execution.effect = what
 
+    def _record(self) -> Changes:
+        self._changes = self._changes or Changes(self._flag)
+        return self._changes
+
     def _enter(self, names: Names, frame: FrameType) -> None:
         """Record the variables of a function that starts, unless it has already run in this command."""
-        if names in self._entered:
-            return
-        self._entered.add(names)
-        if names.missing_modules and frame.f_code is names.code:
-            self._importing.append((names, frame))
+        if (unseen := self._entered.get(names)) is None:
+            unseen = self._entered[names] = self._add_variables(names, frame)
+        for variable, name in unseen:
+            self._on_unseen(f"uses {name}", variable.lines, frame)
+        if not unseen and names.code not in self._verdicts.caches:
+            self._finished.add(id(names.code))
+
+    def _add_variables(self, names: Names, frame: FrameType) -> list[tuple[Variable, str]]:
+        """Record a function's variables. Return those that hold something unknown, each with the name of that."""
+        changes, unseen, is_running = self._record(), [], frame.f_code is names.code
+        if names.may_store:
+            changes.expect_store()
         for key, variable in names.variables.items():
-            place, value = variable.place, variable.place.read()
-            if variable.is_compared and type(place.owner) is not CachedResult:
-                self._variables.setdefault(key, (place, value))
-            if type(value) not in ATOMS:
-                contents = self._contents_of(variable, value)
-                if variable.is_compared:
-                    self._contents[contents] = place.label
-                if contents.unseen:
-                    self._on_unknown(f"uses {contents.unseen}", frame)
-        if names.missing_modules:
+            value = variable.place.read()
+            if variable.is_compared:
+                changes.add_variable(key, variable.place, value)
+            if value is None:
+                # ``__init__`` follows ``__new__``, and belongs to the setup of a singleton.
+                if is_running and variable.place.name in names.setups and names.code.co_name != "__new__":
+                    self._await_setup(key, variable, names.setups[variable.place.name], frame)
+            elif type(value) not in ATOMS and (name := self._add_contents(key, variable, value).unseen):
+                unseen.append((variable, name))
+        if names.missing_modules and is_running:
+            self._importing.append((names, frame))
             self._after_import()
+        return unseen
+
+    def _add_contents(self, key: tuple[int, str], variable: Variable, value: Any) -> Contents:
+        verdicts = self._verdicts
+        contents = verdicts.contents.get(key)
+        is_new = contents is None or not contents.is_for(value)
+        if contents is None or is_new:
+            contents = Contents(value, variable.place.origin, verdicts.known, variable.is_compared)
+            verdicts.contents[key] = contents
+        if not variable.is_compared:
+            if not (is_new or contents.has_same_items()):
+                contents.record()
+            return contents
+        if type(value) is CACHED:
+            self._follow_cache(contents)
+        self._record().add_contents(contents, variable, is_new)
+        return contents
+
+    def _await_setup(self, key: tuple[int, str], variable: Variable, end: int, frame: FrameType) -> None:
+        """Watch the object that a function may put in a variable, from the end of the branch that sets it up."""
+
+        def add(*_: Any) -> None:
+            if type(value := variable.place.read()) not in ATOMS and value is not MISSING:
+                self._inspect(self._add_contents, key, variable._replace(to_store=0), value)
+
+        def on_line(frame: FrameType) -> bool:
+            if is_past := frame.f_lasti >= end:
+                add()
+            return is_past
+
+        self._frames.on_return.setdefault(frame, []).append(add)
+        if end:
+            self._frames.add_line_handler(frame, on_line)
+
+    def _follow_cache(self, contents: Contents) -> None:
+        """Record the results that a cached function has, and see to those that it will return."""
+        verdicts, code = self._verdicts, contents.value.__wrapped__.__code__
+        contents.add_results()
+        if verdicts.caches.get(code) is not contents:
+            verdicts.caches[code] = contents
+            verdicts.quiet_code.discard(id(code))
+            verdicts.handlers.pop(id(code), None)
+            self._finished.discard(id(code))
+
+    def _on_cache_miss(self, handler: Callable[[FrameType], object] | None, frame: FrameType) -> None:
+        contents = self._verdicts.caches[frame.f_code]
+        self._frames.on_return.setdefault(frame, []).append(lambda result: contents.add_results([result]))
+        if handler is not None:
+            handler(frame)
+
+    def _on_unseen(self, what: str, lines: frozenset[int], frame: FrameType) -> None:
+        """Flag the command when a function reaches a line that names something unknown."""
+
+        def on_line(frame: FrameType) -> bool:
+            if is_reached := frame.f_lineno in lines:
+                self._inspect(self._on_unknown, what, frame)
+            return is_reached
+
+        if self._execution.effect:
+            return
+        # A function that continues may still hold the value from an earlier line.
+        may_hold = not lines or (frame.f_lineno > frame.f_code.co_firstlineno and _may_have_run(lines, frame))
+        if may_hold or not self._frames.add_line_handler(frame, on_line):
+            self._on_unknown(what, frame)
 
     def _after_import(self) -> None:
         """Look at a function again if a module that it imports has been loaded, whose variables it may name."""
@@ -215,67 +324,33 @@ class ProfileHook:
                 self._importing.remove(entry)
                 self._learn_function(entry[1])
 
-    def _contents_of(self, variable: Variable, value: Any) -> Contents:
-        place, verdicts = variable.place, self._verdicts
-        key = id(place.owner), place.name, variable.is_stored_into
-        contents = verdicts.contents.get(key)
-        # A read or another thread may have changed the value since the last command.
-        is_current = contents is not None and contents.value is value
-        if contents is None or not (is_current and (contents in self._contents or contents.is_unchanged())):
-            max_items = math.inf if variable.is_stored_into else MAX_COMPARED_ITEMS
-            contents = Contents(value, place.origin, max_items if variable.is_compared else 0, verdicts.known)
-            verdicts.contents[key] = contents
-        return contents
-
-    def _record_settings(self, frame: FrameType) -> None:
-        self._settings = self._settings or (read_settings(), dict(environ))
-
     def excuse(self, function: Callable[[], T]) -> T:
         """Call a blocking step, which may change the variables that the method names."""
         entered, frame = self._entered, _getframe()
-        self._change = self.undo_changes()
+        self._change = self._undo()
         try:
             return function()
         finally:
             for names in entered:
-                self._inspect(self._enter, names, frame)
+                self._inspect(self._add_variables, names, frame)
+            self._entered = entered
 
     def undo_changes(self) -> str:
         """End a command. Undo what it has changed outside the instance, and return the first change with its remedy."""
-        if not (self._entered or self._settings or self._change):
+        if self._changes is None and not self._change:
             return ""
-        changes = [*filter(None, [self._change]), *self._undo_settings()]
-        changes += (f"{label}, which is not replicated; {_VARIABLE_REMEDY}" for label in self._undo_variables())
-        self._entered, self._variables, self._contents = set(), {}, {}
-        self._importing, self._settings, self._change = [], None, ""
-        return changes[0] if changes else ""
+        self._frames.clear()
+        return self._undo()
 
-    def _undo_variables(self) -> list[str]:
-        changed = []
-        for place, before in self._variables.values():
-            if place.has_changed(before):
-                if place.origin is Origin.USER:
-                    place.write(before)
-                    changed.append(place.label)
-                else:  # it may be a cache or a counter, so only the result of this call has to be kept
-                    self._flag(f"changes {place.label}")
-        for contents, label in self._contents.items():
-            if not contents.is_unchanged():
-                changed += [label] * contents.users.has_changed(undoes=True)
-                if contents.libraries.has_changed(undoes=False):
-                    self._flag(f"changes a library's object in {label}")
-        return changed
+    def _undo(self) -> str:
+        changes, earlier = self._changes, self._change
+        self._changes, self._entered, self._importing, self._change = None, {}, [], ""
+        change = changes.undo() if changes else ""
+        return earlier or change
 
-    def _undo_settings(self) -> list[str]:
-        if self._settings is None:
-            return []
-        settings, environment = self._settings
-        changes = []
-        for name, setting in changed_settings(settings).items():
-            setting.restore()
-            changes.append(f"{name}, which is not replicated; {setting.remedy}")
-        for name in sorted({*environment, *environ}):
-            if (before := environment.get(name)) != environ.get(name):
-                environ.pop(name) if before is None else environ.update({name: before})
-                changes.append("os.environ, which is not replicated; set the variable in the actor's runtime_env")
-        return changes
+
+def _may_have_run(lines: frozenset[int], frame: FrameType) -> bool:
+    """Return whether a function may already have run one of some lines."""
+    code = frame.f_code
+    has_loop = bool(code.co_flags & _SUSPENDS) and not _LOOP_JUMPS.isdisjoint(code.co_code[::2])
+    return has_loop or min(lines) <= frame.f_lineno

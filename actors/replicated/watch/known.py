@@ -23,7 +23,7 @@ VOUCHED_ATTRIBUTE = "pure_packages"
 """The attribute with which an actor's class adds packages to the list."""
 OUTPUT_PACKAGES = (
     *PER_PROCESS_WORK,
-    *("traceback", "structlog", "loguru", "prometheus_client", "opentelemetry", "statsd", "tqdm"),
+    *("traceback", "structlog", "loguru", "prometheus_client", "opentelemetry", "statsd", "tqdm", "rich"),
     *("zoneinfo", "dateutil", "pytz", "mimetypes"),  # they read the system's tables
 )
 """The packages whose own calls are not judged, because what they do outside the process does not show in the state."""
@@ -32,8 +32,8 @@ _LIBRARIES = frozenset(
     annotated_types attr attrs babel blake3 bs4 cachetools cloudpickle cytoolz frozendict frozenlist google.protobuf
     google._upb idna jinja2 jsonschema markupsafe mmh3 more_itertools mpmath msgpack msgspec multidict networkx numpy
     orjson packaging pandas PIL propcache pyarrow pydantic pydantic_core pytest _pytest rapidfuzz referencing regex
-    rpds scipy shapely simplejson sklearn sortedcontainers soupsieve sympy tenacity toolz torch typing_extensions
-    typing_inspection ujson wrapt xxhash yaml yarl
+    rpds scipy shapely simplejson sklearn sortedcontainers soupsieve sqlalchemy sympy tenacity toolz torch
+    typing_extensions typing_inspection ujson wrapt xxhash yaml yarl
     """.split()  # noqa: SIM905
 )
 _UNKNOWN_PARTS = (
@@ -42,12 +42,18 @@ _UNKNOWN_PARTS = (
     *(f"pyarrow.lib.{name}" for name in ("OSFile", "MemoryMappedFile", "create_memory_map", "memory_map")),
     *("pyarrow.lib.input_stream", "pyarrow.lib.output_stream", "numpy.fromfile", "numpy.ndarray.tofile"),
     *("torch.distributed.", "torch._C._distributed", "torch.serialization.save", "torch.serialization.load"),
+    *("sqlalchemy.engine.base.", "sqlalchemy.pool.", "sqlalchemy.orm.session.", "sqlalchemy.orm.scoping."),
+    "sqlalchemy.ext.asyncio.",
     *("platform.", "os._Environ.__iter__"),  # these are Python, but return what the process has read earlier
     # These lead to another thread, whose calls the hook does not see.
     *("queue.", "multiprocessing.", "threading.Event.", "threading.Condition.wait"),
-    "threading.Thread.start",
+    *("threading.Thread.start", "concurrent.futures.thread.ThreadPoolExecutor.submit"),
 )
 """The beginnings of the full names of those parts of known packages that are unknown."""
+STAND_INS = {
+    "rayrdma.testing.user_locks.install.<locals>.record": "concurrent.futures.thread.ThreadPoolExecutor.submit",
+}
+"""What a simulation puts in the place of unknown functions. The hook otherwise ignores rayrdma's code."""
 _STANDARD_MODULES = frozenset(
     """
     abc array ast asyncio binascii bisect blake2 builtins bz2 cmath codecs collections contextvars csv datetime decimal
@@ -71,6 +77,7 @@ _UNKNOWN_NAMES = frozenset(
 )
 _INTERNAL_NAMES = frozenset(
     {"builtins.id", "builtins.set.pop", "_thread.get_ident", "posix.cpu_count", "posix.sched_getaffinity"}
+    | {"posix.get_terminal_size"}
 )
 """These depend on the process. Known libraries use them only for their own bookkeeping."""
 _UNSEEN_MODULES = "ctypes", "_ctypes", "cffi", "_cffi_backend"
@@ -92,6 +99,7 @@ class Known:
     """The list for one class of actors."""
 
     def __init__(self, cls: type) -> None:
+        self.actor_class = cls
         vouched = getattr(cls, VOUCHED_ATTRIBUTE, ())
         self._vouched = frozenset([vouched] if isinstance(vouched, str) else vouched)
         self._own_package = bundled_package(cls)

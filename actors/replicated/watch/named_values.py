@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dis
-import inspect
+import math
 import re
 import sys
 from collections.abc import Iterator
@@ -12,15 +12,23 @@ from enum import Enum
 from functools import partial
 from importlib.util import resolve_name
 from types import BuiltinFunctionType, CellType, CodeType, FunctionType, ModuleType
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from rayrdma.actors.replicated.watch.known import Known, Origin
-from rayrdma.actors.replicated.watch.outside_state import ATOMS, MISSING, Place, is_cache, is_unknown_builtin
-from rayrdma.replication.executor.apparent_writes import CHANGING_NAMES
+from rayrdma.actors.replicated.watch.outside_state import (
+    ATOMS,
+    CACHED,
+    MISSING,
+    Members,
+    Place,
+    is_cache,
+    is_unknown_builtin,
+)
+from rayrdma.actors.replicated.watch.uses import Uses, names_in
 from rayrdma.replication.serde.paths import attributes_of
 
 _ATTRIBUTE_STORES = "STORE_ATTR", "DELETE_ATTR"
-_STORES = *_ATTRIBUTE_STORES, "STORE_SUBSCR", "STORE_SLICE", "DELETE_SUBSCR"
+_COMPUTING_NAMES = frozenset({"getattr", "setattr", "delattr", "vars", "__dict__", "attrgetter"})
 _CLASS_NAMES = "type", "__class__"
 _COMPILED_CALLERS = frozenset({"partial", "map", "starmap", "call_soon", "call_later"})
 _GENERATED_NAME = re.compile(r"__|@py")  # Python's own, and those in the assertions that pytest has rewritten
@@ -31,24 +39,15 @@ class Variable(NamedTuple):
 
     Attributes:
         is_compared: whether a change of it matters. Otherwise only what it leads to does.
-        is_stored_into: whether the function plainly changes its value, which is then compared at any size.
+        to_store, to_release: after how many lookups the function changes a part of its value, or passes one on.
+        lines: those that name it; empty if the function may reach it on any line.
     """
 
     place: Place
     is_compared: bool
-    is_stored_into: bool
-
-
-class CachedResult:
-    """The result of a cached function without arguments, which is a global in all but name."""
-
-    def __init__(self, function: Any) -> None:
-        self._function = function
-
-    @property
-    def value(self) -> Any:
-        """The result, or None before the first call."""
-        return self._function() if self._function.cache_info().currsize else None
+    to_store: float = math.inf
+    to_release: float = 0
+    lines: frozenset[int] = frozenset()
 
 
 class Names:
@@ -60,15 +59,24 @@ class Names:
     Attributes:
         variables: by the id of their owner, and their name.
         missing_modules: what the function imports when it runs, and may be a module that is not loaded yet.
+        may_store: whether it may change anything but the actor and the objects that it creates.
+        setups: for each variable that it tests, the offset at which the branch ends that sets it; 0 if there is none.
     """
 
     def __init__(self, code: CodeType, namespace: dict[str, Any], cls: type, known: Known) -> None:
         self.code, self._namespace, self._known = code, namespace, known
         self._origin = known.origin(namespace.get("__name__"))
-        steps = [*dis.get_instructions(code)]
-        self._attributes = {each.argval for each in steps if "_ATTR" in each.opname or "_METHOD" in each.opname}
+        steps = self._steps = [*dis.get_instructions(code)]
+        self._uses = Uses(code, steps)
+        class_name = code.co_qualname.rpartition(".")[0]
+        is_method = code.co_varnames[:1] == ("self",) and any(base.__qualname__ == class_name for base in cls.__mro__)
+        self.may_store = self._uses.may_store_outside(is_method)
+        self.setups = _setups(steps)
+        self._computes_names = not _COMPUTING_NAMES.isdisjoint(code.co_names)
+        self._attributes = {each.argval for each in steps if each.opname.endswith(("_ATTR", "_METHOD"))}
         self._stored = {each.argval for each in steps if each.opname in (*_ATTRIBUTE_STORES, "STORE_GLOBAL")}
-        self._stored_into = _stored_into(steps)
+        if self._computes_names:  # as in ``getattr(module, "name")``
+            self._attributes |= {each for each in code.co_consts if type(each) is str}
         self._seen: set[tuple[int, bool]] = set()
         imports = [*_imported_modules(steps, namespace)]
         self.missing_modules = [*filter(_may_be_missing, imports)]
@@ -79,11 +87,20 @@ class Names:
                 self._add(Place(namespace, name, f"the global {name}", self._origin))
         for module in filter(None, map(sys.modules.get, imports)):
             self._add_members(module)
+            if self._computes_names:
+                self._add_all_members(module)
+        # ``sys.modules[__name__]`` is the function's own module.
+        may_reach_globals = "__name__" in code.co_names and not {"modules", "import_module"}.isdisjoint(code.co_names)
+        is_called = any(each.opname == "LOAD_GLOBAL" and each.argval in ("globals", "exec", "eval") for each in steps)
+        if (may_reach_globals or is_called) and self._origin is Origin.USER:
+            self._add_computed(namespace, "a global, by a computed name")
         owners = _classes_of(code, namespace, cls)
         # Without these, ``self.n = 1`` cannot reach the class.
         reaches_class = code.co_varnames[:1] == ("cls",) or not {*code.co_names}.isdisjoint(_CLASS_NAMES)
         for owner in owners:
             self._add_members(owner, may_store=reaches_class)
+            if self._computes_names and reaches_class:
+                self._add_all_members(owner)
         # Any value may be the actor, or an instance of another class with a container in its body.
         classes = cls, *(each for each in [*namespace.values()] if issubclass(type(each), type))
         for owner in classes:
@@ -92,7 +109,8 @@ class Names:
             self._add_captured(function)
 
     def _add(self, place: Place, may_store: bool = True) -> None:
-        if _GENERATED_NAME.match(place.name) and type(place.owner) is not CellType:
+        # The closure of a dataclass's ``__init__`` has the user's default factories under generated names.
+        if _GENERATED_NAME.match(place.name) and (type(place.owner) is not CellType or place.name == "__classdict__"):
             return
         value = place.read()
         # A decorator's stand-in for an actor's class, or a cache, leads to what it wraps.
@@ -100,12 +118,13 @@ class Names:
         wrapped = attributes.get("__wrapped__", attributes.get("_kind"))
         is_definition = isinstance(value, type | ModuleType | FunctionType)
         if is_definition or isinstance(wrapped, type):
-            self._add_members(value if is_definition else wrapped)
-        elif hasattr(type(value), "cache_info") and isinstance(wrapped, FunctionType):
+            self._add_members(owner := value if is_definition else wrapped)
+            # A class is often passed on, as to ``isinstance``, but a module only so that its variables can be used.
+            if (self._computes_names or isinstance(owner, ModuleType)) and self._uses.releases(place.name):
+                self._add_all_members(owner)
+        elif type(value) is CACHED and isinstance(wrapped, FunctionType):
             self._add_cached(wrapped)
-            if not inspect.signature(wrapped).parameters and not is_cache(place.name):
-                result = Place(CachedResult(value), "value", f"the result of {place.name}()", place.origin)
-                self.variables[id(value), ""] = Variable(result, place.origin is not Origin.KNOWN, False)
+            place = place._replace(label=f"the result of {place.name}()")
         is_stored = may_store and place.name in self._stored
         is_constant = type(value) in ATOMS or isinstance(value, ModuleType | FunctionType | Enum)
         if isinstance(value, BuiltinFunctionType) and isinstance(value.__self__, ModuleType | type | None):
@@ -116,8 +135,25 @@ class Names:
         # Another function may set a variable that is None now.
         if is_stored or not (is_constant or value is MISSING) or (value is None and type(place.owner) is dict):
             is_compared = not is_cache(place.name) and place.origin is not Origin.KNOWN
-            variable = Variable(place, is_compared, place.name in self._stored_into)
+            lookups = self._uses.lookups_before_store(place.name), self._uses.lookups_before_release(place.name)
+            lines = self._lines_with(place.name)
+            variable = Variable(place, is_compared, *lookups, lines) if lines else Variable(place, is_compared)
             self.variables[id(place.owner), place.name] = variable
+
+    def _lines_with(self, name: str) -> frozenset[int]:
+        lines = {step.positions and step.positions.lineno for step in self._steps if name in names_in(step)}
+        return frozenset() if None in lines else frozenset(cast("set[int]", lines))
+
+    def _add_all_members(self, owner: Any) -> None:
+        """Add all variables of a user's module or class, because the function may compute the name of one."""
+        is_module = isinstance(owner, ModuleType)
+        if self._known.origin(owner.__name__ if is_module else owner.__module__) is Origin.USER:
+            label = f"a variable of {owner.__name__}, by a computed name"
+            self._add_computed(vars(owner) if is_module or isinstance(owner, FunctionType) else owner, label)
+
+    def _add_computed(self, owner: Any, label: str) -> None:
+        place = Place({"": Members(owner)}, "", label, Origin.USER)
+        self.variables[id(owner), ""] = Variable(place, True)
 
     def _add_members(self, owner: Any, may_store: bool = True) -> None:
         """Add those attributes of a module, a class or a function whose names the code has."""
@@ -144,7 +180,7 @@ class Names:
                 for name in ("", *function.__code__.co_names):
                     if isinstance(member := members.get(name), type) and self._known.unseen_name(member):
                         place = Place({name: member}, name, "", self._origin)
-                        self.variables[id(place.owner), name] = Variable(place, False, False)
+                        self.variables[id(place.owner), name] = Variable(place, False)
 
     def _add_captured(self, function: FunctionType) -> None:
         code, defaults = self.code, function.__defaults__ or ()
@@ -158,16 +194,16 @@ class Names:
             self._add(Place(cell, name, f"the variable {name} of {code.co_qualname}", self._origin))
 
 
-def _stored_into(steps: list[dis.Instruction]) -> set[str]:
-    """Return the names in the targets of stores and changing methods, as ``TABLE`` in ``TABLE[key].append(1)``."""
-
-    def start_of(step: dis.Instruction) -> object:
-        return step.positions and (step.positions.lineno, step.positions.col_offset)
-
-    named = [each for each in steps if each.opname.startswith("LOAD_") and each.opcode not in dis.hasconst]
-    stores = (each for each in steps if each.opname in _STORES or (each in named and each.argval in CHANGING_NAMES))
-    starts = {*map(start_of, stores)}
-    return {each.argval for each in named if start_of(each) in starts}
+def _setups(steps: list[dis.Instruction]) -> dict[str, int]:
+    """Find the tests of variables, as in ``if model is None: model = load()``. See `Names.setups`."""
+    found: dict[str, int] = {}
+    for index, step in enumerate(steps):
+        jump = next((each for each in steps[index + 1 : index + 4] if "_IF_" in each.opname), None)
+        if jump is not None and step.opname in ("LOAD_GLOBAL", "LOAD_ATTR", "LOAD_DEREF"):
+            branch = (each for each in steps[index:] if each.offset < jump.argval)
+            is_set = any(each.opname.startswith("STORE_") and each.argval == step.argval for each in branch)
+            found[step.argval] = found.get(step.argval) or jump.argval * is_set
+    return found
 
 
 def _imported_modules(steps: list[dis.Instruction], namespace: dict[str, Any]) -> Iterator[str]:

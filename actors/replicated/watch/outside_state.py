@@ -5,16 +5,18 @@ No snapshot has those values, so a replica that starts from one would lose the c
 
 from __future__ import annotations
 
+import math
 import re
+from _thread import _local as local
 from array import array
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from enum import Enum
-from functools import partial
+from functools import cached_property, lru_cache, partial
 from gc import get_referents
-from io import BytesIO, StringIO
-from itertools import count
+from io import BytesIO, IOBase, StringIO
+from itertools import chain, count, islice
 from random import Random
 from types import (
     BuiltinFunctionType,
@@ -26,6 +28,7 @@ from types import (
     SimpleNamespace,
 )
 from typing import Any, NamedTuple
+from zlib import crc32
 
 from rayrdma.actors.replicated.watch.known import Known, Origin, builtin_name
 from rayrdma.model.containers import Containers, items_of
@@ -33,11 +36,17 @@ from rayrdma.model.memos import slots_of
 
 MISSING = object()
 ATOMS = frozenset((type(None), bool, int, float, complex, str, bytes))
-MAX_COMPARED_ITEMS = 256
-"""How much of a value is compared, unless the function plainly changes it. Larger containers only show their length."""
+CACHED = type(lru_cache(int))
+MAX_ALWAYS_COMPARED = 256
+"""A value with more items than this is not compared just because it is passed on, but only if code may store."""
 _BYTES_PER_ITEM = 256
 _CONTAINERS = dict, list, set, deque
+_ALL_CONTAINERS = *_CONTAINERS, tuple, frozenset
+_PLAIN_CONTAINERS = frozenset(_ALL_CONTAINERS)
 _BOUND_METHODS = MethodType, BuiltinFunctionType, MethodWrapperType
+_TRANSPARENT = *_ALL_CONTAINERS, *_BOUND_METHODS, partial, FunctionType, CACHED
+"""What these hold belongs to whoever holds them."""
+_VALUE_MODULES = "datetime", "decimal", "fractions", "re", "uuid"
 _HOLDER_PACKAGES = "argparse", "collections", "configparser", "csv", "sortedcontainers"
 """Their objects only hold the user's values, and so have no caches."""
 _CACHE_NAME = re.compile(r"cache|memo(?!r)", re.IGNORECASE)
@@ -87,12 +96,20 @@ class Place(NamedTuple):
         else:
             kind.__delattr__(owner, name) if value is MISSING else kind.__setattr__(owner, name, value)
 
-    def has_changed(self, before: Any) -> bool:
+    def has_changed(self, before: Any, is_strict: bool = False) -> bool:
         """Return whether the variable has another value. Setting up a client or a model on first use is no change."""
         now = self.read()
         if now is before or (type(now) in ATOMS and type(now) is type(before) and now == before):
             return False
-        return not (before is None or before is MISSING) or type(now) in ATOMS or isinstance(now, (*_CONTAINERS, tuple))
+        is_replaced = is_strict or not (before is None or before is MISSING)
+        return is_replaced or type(now) in ATOMS or isinstance(now, (*_CONTAINERS, tuple))
+
+
+class Members:
+    """Stands for all variables of a module or a class, which code that computes a name may reach."""
+
+    def __init__(self, owner: dict[str, Any] | type) -> None:
+        self.owner = owner
 
 
 class _Summary(NamedTuple):
@@ -102,111 +119,298 @@ class _Summary(NamedTuple):
     before: object
 
 
+class _Namespace(NamedTuple):
+    """The attributes of an object or a class, or the variables of a module.
+
+    Attributes:
+        owner: the owner of their `Place`.
+        kind: the class that may have cached properties among them.
+    """
+
+    owner: Any
+    kind: type
+    before: dict[str, Any]
+
+    def places(self) -> Iterator[tuple[Place, Any]]:
+        for name in self.before | dict(self.owner if type(self.owner) is dict else vars(self.owner)):
+            if _is_compared(name) and not isinstance(getattr(self.kind, name, None), cached_property):
+                yield Place(self.owner, name, "", Origin.USER), self.before.get(name, MISSING)
+
+
 class _Parts:
-    """Some parts of a value, with their contents when they were added."""
+    """Some parts of a value, with their contents when they were added.
+
+    Attributes:
+        signs: the summaries that can change without a store, such as an iterator's position.
+        checksums: the other summaries, which take time in proportion to their part.
+    """
 
     def __init__(self) -> None:
-        self.containers: list[Any] = []
+        self.signs: list[_Summary] = []
+        self.checksums: list[_Summary] = []
         self.attributes: list[tuple[Place, Any]] = []
-        self.summaries: list[_Summary] = []
-        self.items = Containers([], [])
+        self.namespaces: list[_Namespace] = []
+        self.new_containers: list[Any] = []
+        self._containers: list[Containers] = []
+        self._dicts: list[Containers] = []  # those of the namespaces, which are compared much faster this way
+        self._recorded_namespaces = 0
 
-    def is_unchanged(self) -> bool:
-        if self.containers and not self.items.is_unchanged():
-            return False
+    def record(self) -> None:
+        """Record the items of the parts that have been added since the last call."""
+        owners = [each.owner for each in self.namespaces[self._recorded_namespaces :]]
+        dicts = [each if type(each) is dict else _ClassDict(each) for each in owners]
+        for records, new in (self._containers, self.new_containers), (self._dicts, dicts):
+            records += [Containers(["a container"] * len(new), new)] if new else []
+        self.new_containers, self._recorded_namespaces = [], len(self.namespaces)
+
+    def has_same_signs(self) -> bool:
+        return not self.signs or all(read() == before for read, before in self.signs)
+
+    def has_same_items(self) -> bool:
+        for records in self._containers, self._dicts:
+            for each in records:
+                if not each.is_unchanged():
+                    return False
         if self.attributes and not all(place.read() is before for place, before in self.attributes):
             return False
-        return not self.summaries or all(read() == before for read, before in self.summaries)
+        return not self.checksums or all(read() == before for read, before in self.checksums)
 
-    def has_changed(self, undoes: bool) -> bool:
-        changed = [(place, before) for place, before in self.attributes if place.has_changed(before)]
+    def has_changed(self, undoes: bool, is_strict: bool = False) -> bool:
+        """Return whether a part has changed. Only if ``is_strict`` does setting up an attribute on first use count."""
+        places = chain(self.attributes, *(each.places() for each in self.namespaces))
+        changed = [(place, before) for place, before in places if place.has_changed(before, is_strict)]
         for place, before in changed if undoes else ():
             place.write(before)
-        has_other_items = self.items.undo() is not None if undoes else not self.items.is_unchanged()
-        return bool(changed) or has_other_items or any(read() != before for read, before in self.summaries)
+        others = [each.undo() is not None if undoes else not each.is_unchanged() for each in self._containers]
+        return bool(changed) or any(others) or any(read() != before for read, before in self.signs + self.checksums)
 
 
 class Contents:
-    """A record of what a value holds.
+    """A record of all that a value holds, at any size.
 
+    Args:
+        is_compared: False if only `unseen` is needed, for which containers are not opened.
     Attributes:
         unseen: the name of something unknown in it that code could use without an event for the hook; else empty.
         users, libraries: the parts that the user owns, and those inside a library's variables or objects.
+        size: the number of items and attributes.
+        depth: after how many lookups only immutable values remain; infinite unless all parts are plain containers.
     """
 
-    def __init__(self, value: Any, origin: Origin, max_items: float, known: Known) -> None:
-        self.value, self.unseen = value, ""
+    def __init__(self, value: Any, origin: Origin, known: Known, is_compared: bool = True) -> None:
+        self.value, self._origin, self._known, self._is_compared = value, origin, known, is_compared
+        self._unseen_by_class: dict[type, str] = {}
+        self.record()
+
+    def record(self) -> None:
+        """Record the value as it is now."""
+        self.unseen, self.size, self.depth = "", 0, 0.0
         self.users, self.libraries = _Parts(), _Parts()
-        self._known, self._room = known, max_items
-        pending, seen = [(value, origin)], {id(value)}
-        for part, owner in pending:  # the loop appends to the list
-            self.unseen = self.unseen or self._unseen_name(part)
-            if not isinstance(part, (*_CONTAINERS, tuple)) and owner is Origin.USER and _has_attributes(part):
-                owner = known.origin(type(part).__module__) if not _is_holder(type(part)) else owner
-            for inner in self._add(part, self.users if owner is Origin.USER else self.libraries):
-                if type(inner) not in ATOMS and id(inner) not in seen:
-                    seen.add(id(inner))
-                    pending.append((inner, owner))
-        for parts in self.users, self.libraries:
-            parts.items = Containers(["a container"] * len(parts.containers), parts.containers)
+        self._seen: dict[int, tuple[Any, int]] = {}  # by id, each part with its number of lookups
+        self._misses = self._first_misses = self.value.cache_info().misses if type(self.value) is CACHED else 0
+        self._add_all([self.value])
+
+    def is_for(self, value: Any) -> bool:
+        """Return whether this is a record of a value."""
+        return self.value is value or (type(value) is type(self.value) is Members and self.value.owner is value.owner)
+
+    def add_results(self, returned: list[Any] | None = None) -> None:
+        """Record the results that a cached function has got since, or is about to get."""
+        _, misses, max_size, size = self.value.cache_info()
+        if returned is not None:
+            self._add_all(returned)
+        elif not 0 <= misses - self._first_misses <= 2 * size + MAX_ALWAYS_COMPARED:  # it has dropped many results
+            self.record()
+        elif misses != self._misses:
+            self._add_all(_cached_results(self.value, misses - self._misses if max_size is None else size))
+            self._misses = misses
+
+    def has_same_signs(self) -> bool:
+        """Return whether nothing has changed that code without a store could change. This is quick at any size."""
+        return self.users.has_same_signs() and self.libraries.has_same_signs()
+
+    def has_same_items(self) -> bool:
+        """Return whether all other parts are as they were recorded."""
+        return self.users.has_same_items() and self.libraries.has_same_items()
 
     def is_unchanged(self) -> bool:
         """Return whether all parts are as they were recorded."""
-        return self.users.is_unchanged() and self.libraries.is_unchanged()
+        return self.has_same_signs() and self.has_same_items()
+
+    def _add_all(self, values: list[Any]) -> None:
+        seen, level, lookups = self._seen, [(values, self._origin)], 0
+        while level:
+            lookups, outer, level = lookups + 1, level, []
+            for held, owner in outer:
+                for part in held:
+                    if type(part) in ATOMS:
+                        continue
+                    if id(part) not in seen:
+                        seen[id(part)] = part, lookups
+                        level.append(self._add(part, owner, lookups))
+                    elif seen[id(part)][1] < lookups and isinstance(part, _ALL_CONTAINERS):
+                        self.depth = math.inf  # a longer path leads to it too, perhaps a cycle
+        self.users.record()
+        self.libraries.record()
+
+    def _add(self, part: Any, owner: Origin, lookups: int) -> tuple[list[Any], Origin]:
+        """Record one part, and return the values that it holds, with their owner."""
+        kind = type(part)
+        if kind not in _PLAIN_CONTAINERS:
+            self.unseen = self.unseen or self._unseen_name(part)
+            if kind.__module__ in _VALUE_MODULES or issubclass(kind, Enum):
+                return [], owner
+            if owner is Origin.USER and not _is_holder(kind) and not issubclass(kind, _TRANSPARENT):
+                owner = self._known.origin(kind.__module__) if _summarizer(part) is None else owner
+            # A subclass may run any code in a lookup.
+            self.depth = self.depth if kind is defaultdict else math.inf
+        parts = self.users if owner is Origin.USER else self.libraries
+        if not issubclass(kind, _ALL_CONTAINERS):
+            held = self._add_object(part, parts)
+        elif self._is_compared and not (kind not in _PLAIN_CONTAINERS and is_cache(kind.__name__)):
+            held = items_of(part)
+            if issubclass(kind, _CONTAINERS):
+                parts.new_containers.append(part)
+                self.depth = max(self.depth, lookups)
+                # A lookup may add a key. Any other length shows cheaply that another thread has changed a table.
+                if lookups == 1 or hasattr(kind, "__missing__"):
+                    parts.signs.append(_Summary(part.__len__, len(part)))
+        else:
+            held = []
+        self.size += len(held) + 1
+        return held, owner
 
     def _unseen_name(self, part: Any) -> str:
         # A function that compiled code calls, such as the one in a partial, gets no event.
-        if isinstance(part, BuiltinFunctionType):
-            return builtin_name(part) if is_unknown_builtin(part, self._known) else ""
-        return "" if isinstance(part, ModuleType) else self._known.unseen_name(part)
-
-    def _add(self, part: Any, parts: _Parts) -> list[Any]:
-        """Record one part, and return the values that it holds."""
         kind = type(part)
-        if self._room < 0 or isinstance(part, type | ModuleType | FunctionType | Enum) or is_cache(kind.__name__):
+        if kind is BuiltinFunctionType:
+            return builtin_name(part) if is_unknown_builtin(part, self._known) else ""
+        if issubclass(kind, ModuleType):
+            return ""
+        if callable(part) or issubclass(kind, IOBase):
+            return self._known.unseen_name(part)
+        if kind not in self._unseen_by_class:
+            self._unseen_by_class[kind] = self._known.unseen_name(part)
+        return self._unseen_by_class[kind]
+
+    def _add_object(self, part: Any, parts: _Parts) -> list[Any]:
+        kind, known = type(part), self._known
+        if kind is CACHED:
+            return _cached_results(part, part.cache_info().currsize) if part is self.value else []
+        if issubclass(kind, type | ModuleType) or kind is known.actor_class or is_cache(kind.__name__):
             return []
-        if isinstance(part, (*_CONTAINERS, tuple, frozenset)):
-            if len(part) > self._room:
-                parts.summaries.append(_Summary(part.__len__, len(part)))
-                return []
-            self._room -= len(part) + 1
-            parts.containers += [part] * isinstance(part, _CONTAINERS)
-            return items_of(part)
-        if (read := _summarizer(part, self._room * _BYTES_PER_ITEM)) is not None:
-            parts.summaries.append(_Summary(read, read()))
-        elif isinstance(part, partial):
+        if kind is FunctionType:
+            module = part.__globals__.get("__name__")  # a library's decorator takes on the user's ``__module__``
+            return self._add_function(part, parts) if known.origin(module) is Origin.USER else []
+        if (read := _summarizer(part)) is not None:
+            # A computed name may lead to any variable, so naming them all does not count as advancing an iterator.
+            if read is not object or type(self.value) is not Members:
+                is_large = type(read) is partial and read.func is _checksum
+                if self._is_compared:
+                    (parts.checksums if is_large else parts.signs).append(_Summary(read, read()))
+                self.size += memoryview(part).nbytes // _BYTES_PER_ITEM if is_large else 0
+        elif issubclass(kind, partial):
             return [part.func, *part.args, *part.keywords.values()]
-        elif isinstance(part, _BOUND_METHODS):
+        elif issubclass(kind, _BOUND_METHODS):
             return [part.__self__]
         elif kind.__module__ == "_csv":  # it holds a file's method
             return get_referents(part)
-        elif _is_holder(kind) or self._known.origin(kind.__module__) is not Origin.KNOWN:
-            places = [Place(part, name, "", Origin.USER) for name in _attribute_names(part) if not is_cache(name)]
-            self._room -= len(places) + 1
-            parts.attributes += [(place, place.read()) for place in places]
-            return [place.read() for place in places]
+        elif kind is Members:
+            return self._add_namespace(part.owner, object, parts)
+        elif _is_holder(kind) or known.origin(kind.__module__) is not Origin.KNOWN:
+            slots = [Place(part, each.__name__, "", Origin.USER) for each in _slots_of(kind)]
+            return self._add_places(slots, parts) + self._add_namespace(_dict_of(part), kind, parts)
         return []
+
+    def _add_function(self, function: FunctionType, parts: _Parts) -> list[Any]:
+        """Record a function's closure and defaults. The hook sees only its code when it runs."""
+        cells = zip(function.__code__.co_freevars, function.__closure__ or (), strict=True)
+        places = [Place(cell, name, "", Origin.USER) for name, cell in cells]
+        defaults = *(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()
+        return [*self._add_places(places, parts), *defaults]
+
+    def _add_places(self, places: list[Place], parts: _Parts) -> list[Any]:
+        attributes = [(place, place.read()) for place in places if _is_compared(place.name)]
+        parts.attributes += attributes
+        return [value for _, value in attributes if value is not MISSING]
+
+    def _add_namespace(self, owner: Any, kind: type, parts: _Parts) -> list[Any]:
+        if owner is None:
+            return []
+        before = dict(owner if type(owner) is dict else vars(owner))
+        parts.namespaces.append(_Namespace(owner, kind, before))
+        return [value for name, value in before.items() if _is_compared(name)]
+
+
+class _ClassDict:
+    """Shows the attributes of a class to `Containers`."""
+
+    def __init__(self, owner: type) -> None:
+        self._members = vars(owner)
+
+    def __len__(self) -> int:
+        return len(self._members)
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(self._members.values())
+
+
+_slots_of: Callable[[type], list[Any]] = lru_cache(maxsize=1024)(slots_of)
+
+
+@lru_cache(maxsize=4096)
+def _is_compared(name: object) -> bool:
+    return type(name) is str and not name.startswith("__") and not is_cache(name)
+
+
+def _dict_of(part: Any) -> dict[str, Any] | None:
+    # Only its own lookup finds the attributes that a ``threading.local`` has for this thread.
+    lookup: Any = local.__getattribute__ if isinstance(part, local) else object.__getattribute__
+    with suppress(AttributeError):
+        return found if type(found := lookup(part, "__dict__")) is dict else None
+    return None
+
+
+def _cached_results(function: Any, count: int) -> list[Any]:
+    """Return the latest results that a `functools.lru_cache` holds. Only the garbage collector has a view of them."""
+    held = get_referents(function)
+    position = next(index for index, each in enumerate(held) if each is function.__wrapped__)
+    cache = [each for each in held if type(each) is dict and each is not vars(function)][-1]
+    if function.cache_info().maxsize is None:
+        return [*islice(reversed(cache.values()), max(count, 0))]
+    keys = {id(cache), *map(id, cache)}  # a bounded cache lists its keys and results before its function
+    return [each for each in held[:position] if id(each) not in keys]
+
+
+def _checksum(part: Any) -> int:
+    view = memoryview(part)
+    return crc32(view if view.c_contiguous else view.tobytes())
+
+
+def _database_version(connection: Any) -> object:
+    with suppress(Exception):  # it is closed, or belongs to another thread
+        return connection.total_changes, _query(connection, "PRAGMA schema_version")
+    return None
+
+
+def _is_in_memory(connection: Any) -> bool:
+    with suppress(Exception):
+        return not any(file for _, _, file in _query(connection, "PRAGMA database_list"))
+    return False
+
+
+def _query(connection: Any, statement: str) -> list[Any]:
+    cursor = connection.cursor()
+    cursor.row_factory = None
+    return [*cursor.execute(statement)]
 
 
 def _is_holder(kind: type) -> bool:
-    return kind is SimpleNamespace or str(kind.__module__).partition(".")[0] in _HOLDER_PACKAGES
+    return kind in (SimpleNamespace, local, Members) or str(kind.__module__).partition(".")[0] in _HOLDER_PACKAGES
 
 
-def _has_attributes(part: Any) -> bool:
-    return _summarizer(part, 0) is None and not isinstance(part, (partial, frozenset, *_BOUND_METHODS))
-
-
-def _attribute_names(part: Any) -> Iterator[str]:
-    with suppress(AttributeError):
-        yield from (name for name in object.__getattribute__(part, "__dict__") if not name.startswith("__"))
-    # ``stats.calls += 1`` turns such a default into an attribute.
-    defaults = (each for base in type(part).__mro__[:-1] for each in vars(base).items())
-    yield from (name for name, value in defaults if type(value) in ATOMS and not name.startswith("__"))
-    yield from (slot.__name__ for slot in slots_of(type(part)))
-
-
-def _summarizer(part: Any, max_bytes: float) -> Callable[[], object] | None:
-    """Return a function whose result changes with a counter, a generator or an array. Return None for other values."""
+def _summarizer(part: Any) -> Callable[[], object] | None:
+    """Return a function whose result changes with a counter, a generator, an array or a database; else None."""
     kind = type(part)
     if kind is count:
         return part.__repr__  # type: ignore[no-any-return]
@@ -217,9 +421,13 @@ def _summarizer(part: Any, max_bytes: float) -> Callable[[], object] | None:
     if str(kind.__module__).startswith("numpy.random.") and hasattr(kind, "random"):
         bits = getattr(part, "bit_generator", None) or part._bit_generator
         return lambda: [bytes(each) if hasattr(each, "shape") else each for each in _leaves(bits.state)]
-    if isinstance(part, bytearray | array) or hasattr(kind, "__array_interface__"):
+    if issubclass(kind, bytearray | array) or hasattr(kind, "__array_interface__"):
         with suppress(ValueError, TypeError):  # not every array offers a view
-            return (lambda: bytes(part)) if memoryview(part).nbytes <= max_bytes else bool
+            memoryview(part).release()
+            return partial(_checksum, part)
+    if kind.__module__ == "sqlite3" and kind.__name__ in ("Connection", "Cursor"):
+        connection = getattr(part, "connection", part)
+        return partial(_database_version, connection) if _is_in_memory(connection) else None
     if hasattr(kind, "__length_hint__"):
         return part.__length_hint__  # type: ignore[no-any-return]
     # Nothing shows how far any other iterator has come, so naming one counts as advancing it.

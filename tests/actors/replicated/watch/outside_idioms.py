@@ -1,11 +1,17 @@
 """Code that changes something outside its actor. Each function takes a number."""
 
+import atexit
 import collections
+import contextvars
 import dataclasses
 import functools
+import heapq
 import itertools
 import os
 import random
+import sqlite3
+import sys
+import threading
 import types
 
 import numpy as np
@@ -25,6 +31,16 @@ GENERATOR = random.Random(1)
 TOTALS = np.zeros(3)
 SETTINGS = types.SimpleNamespace(limit=0)
 GROUPS = collections.defaultdict(list)
+LOCAL = threading.local()
+USER, TENANT = contextvars.ContextVar("user", default=0), contextvars.ContextVar("tenant")
+DATABASE = sqlite3.connect(":memory:", check_same_thread=False)
+atexit.register(DATABASE.close)
+DATABASE.execute("create table numbers (n)")
+ROWS = {n: {"price": n, "tags": []} for n in range(1000)}
+LARGE_GROUPS = {"all": collections.defaultdict(list, {-n: [] for n in range(1000)})}
+MATRIX = np.zeros((300, 300))
+HEAPS = [[0] for _ in range(1000)]
+_lazy = _inline = None
 
 
 def idiom(function):
@@ -60,6 +76,7 @@ class Order:
 
 
 REGISTRY, STATISTICS, PRICES = Registry(), Statistics(), collections.UserDict()
+REGISTRIES = [Registry() for _ in range(1000)]
 
 
 def _store(table, n):
@@ -82,8 +99,43 @@ def _singleton():
     return Registry()
 
 
-captured_variable = _counter()
-_singleton()
+@functools.cache
+def _registry_of(name):
+    return Registry()
+
+
+@functools.lru_cache(maxsize=8)
+def _names_of(name):
+    return []
+
+
+def _lazy_registry():
+    global _lazy
+    if _lazy is None:
+        _lazy = Registry()
+        _lazy.names.append("part of the setup")
+    return _lazy
+
+
+def _row(key):
+    return ROWS[key]
+
+
+def _increase(table, key):
+    table[key] += 1
+
+
+class Editor:
+    def __init__(self, table):
+        self.table = table
+
+    def increase(self, key):
+        self.table[key] += 1
+
+
+captured_variable, HANDLERS = _counter(), {"count": _counter()}
+_registry_of("older")
+_names_of("older")
 IDIOMS |= {
     "captured_variable": captured_variable,
     "item_of_a_dict": lambda n: _sessions.setdefault(n, True),
@@ -101,6 +153,32 @@ IDIOMS |= {
     "default_factory": lambda n: Order().number,
     "user_dict": lambda n: PRICES.update({n: n}),
     "other_module": lambda n: pure_idioms.PRIMES.append(n),
+    "thread_local": lambda n: setattr(LOCAL, "user", n),
+    "context_variable": lambda n: USER.set(n) and n,
+    "context_variable_without_default": lambda n: TENANT.set(n) and n,
+    "computed_global": lambda n: globals()["_sess" + "ions"].update({n: n}),
+    "new_global": lambda n: globals().update({f"number_{n}": n}),
+    "computed_member": lambda n: getattr(pure_idioms, "primes".upper()).append(n),
+    "constant_member": lambda n: getattr(pure_idioms, "PRIMES").append(n),  # noqa: B009
+    "own_module": lambda n: setattr(sys.modules[__name__], "TOTAL".lower(), n),
+    "module_as_argument": lambda n: _store(vars(pure_idioms), "number"),
+    "computed_class_attribute": lambda n: setattr(Ticket, f"issued_{n}", n),
+    "lazy_singleton": lambda n: _lazy_registry().names.append(n),
+    "new_cached_result": lambda n: _registry_of(n).names.append(n),
+    "older_cached_result": lambda n: _registry_of("older").names.append(n),
+    "result_in_bounded_cache": lambda n: _names_of("older").append(n),
+    "closure_in_a_container": lambda n: HANDLERS["count"](n),
+    "database_in_memory": lambda n: DATABASE.execute("insert into numbers values (?)", [n]).rowcount,
+    "large_table_through_a_helper": lambda n: _increase(LARGE, 5000),
+    "large_table_through_an_object": lambda n: Editor(LARGE).increase(5000),
+    "returned_row": lambda n: _increase(_row(500), "price"),
+    "list_in_a_row": lambda n: _row(500)["tags"].append(n),
+    "row_of_a_slice": lambda n: HEAPS[500:][0].append(n),
+    "large_default_dict": lambda n: LARGE_GROUPS["all"][len(LARGE_GROUPS["all"])],
+    "one_of_many_objects": lambda n: REGISTRIES[500].names.append(n),
+    "one_of_many_heaps": lambda n: heapq.heappush(HEAPS[500], n),
+    "view_of_a_large_array": lambda n: _increase(MATRIX[200], 0),
+    "output_of_numpy": lambda n: np.subtract(MATRIX, n, out=MATRIX).size,
     "environment": lambda n: os.environ.update(RAYRDMA_TEST_IDIOM=str(n)),
     "numpy_errors": lambda n: np.seterr(divide="raise"),
 }
@@ -146,3 +224,27 @@ def default_argument(n, seen=[]):  # noqa: B006
 @idiom
 def function_attribute(n):
     function_attribute.latest = n
+
+
+@idiom
+def new_attribute(n):
+    SETTINGS.unheard_of = n
+
+
+@idiom
+def singleton_that_is_set_up_in_place(n):
+    global _inline
+    if _inline is None:
+        _inline = Registry()
+    _inline.latest = n
+
+
+@idiom
+def rows_in_a_loop(n):
+    for row in (*ROWS.values(), {"price": 0}):
+        row["price"] += n
+
+
+@idiom
+def one_of_two_tables(n):
+    (LARGE if n else {})[5000] = -n

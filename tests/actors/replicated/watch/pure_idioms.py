@@ -6,6 +6,7 @@ import bisect
 import calendar
 import collections
 import contextlib
+import contextvars
 import copy
 import csv
 import dataclasses
@@ -40,6 +41,7 @@ import shlex
 import statistics
 import string
 import struct
+import sys
 import textwrap
 import threading
 import time
@@ -54,12 +56,15 @@ import weakref
 import zipfile
 import zlib
 import zoneinfo
+from random import choice
+from random import random as uniform
 from xml.etree import ElementTree
 
 import attrs
 import msgspec
 import numpy as np
 import pydantic
+from numpy.random import rand
 
 IDIOMS = {}
 logger = logging.getLogger(__name__)
@@ -70,7 +75,9 @@ WEIGHTS = np.arange(4.0)
 WORD = re.compile(r"\w+")
 LOCK = threading.Lock()
 _price_cache = {}
-_model = None
+_model = _tokenizer = None
+REQUEST = contextvars.ContextVar("request")
+LOCAL = threading.local()
 Point = collections.namedtuple("Point", "x y")
 
 
@@ -421,3 +428,79 @@ def tracing(n):
 
     with trace.get_tracer(__name__).start_as_current_span("call"):
         return n
+
+
+@idiom
+def sql_expressions(n):
+    import sqlalchemy as sql
+
+    users = sql.Table("users", sql.MetaData(), sql.Column("id", sql.Integer), sql.Column("name", sql.String))
+    return str(sql.select(users.c.name, sql.func.count()).where(users.c.id > n).group_by(users.c.name))
+
+
+@functools.cache
+def _console():
+    from rich.console import Console
+
+    return Console()
+
+
+@idiom
+def rich_output(n):
+    _console().print(f"[bold]{n}[/bold]", {"n": n})
+    _console().log("called")
+
+
+@idiom
+def context_variable_that_is_reset(n):
+    token = REQUEST.set(n)
+    try:
+        return REQUEST.get()
+    finally:
+        REQUEST.reset(token)
+
+
+@idiom
+def lazy_object_per_thread(n):
+    if not hasattr(LOCAL, "model"):
+        LOCAL.model = Model()
+    return LOCAL.model.predict(n)
+
+
+@idiom
+def setup_in_several_statements(n):
+    global _tokenizer
+    if _tokenizer is None:
+        _tokenizer = Model()
+        _tokenizer.words = ["a"]
+        _tokenizer.words.append("b")
+    return _tokenizer.words[n % 2]
+
+
+class Singleton:
+    _instance = None
+
+    def __new__(cls):
+        if cls._instance is None:
+            cls._instance = super().__new__(cls)
+        return cls._instance
+
+    def __init__(self):
+        self.limit = 3
+
+
+@functools.lru_cache(maxsize=2)
+def _divisors(n):
+    found = []
+    found.extend(each for each in range(1, n + 1) if not n % each)
+    return found
+
+
+IDIOMS |= {
+    "imported_generators": lambda n: (rand(), uniform(), choice(PRIMES)),
+    "singleton": lambda n: Singleton().limit,
+    "cached_lists": lambda n: [sum(_divisors(each)) for each in range(n + 3)],
+    "cached_property_of_a_global": lambda n: FIRST_ORDER.double,
+    "dispatch_by_name": lambda n: globals()["DESCRIBE".lower()](n) + getattr(sys.modules[__name__], "Color")(1).name,  # noqa: B009
+}
+FIRST_ORDER = Order(1)

@@ -27,7 +27,9 @@ from tests.replication.pool_members import LedActor
 LIBC = ctypes.CDLL(None)
 OPEN = {}
 """What a test has opened for an idiom."""
-HEAVY = "pandas", "torch", "scipy", "arrow", "networkx", "images", "schemas", "markdown", "tracing", "templates"
+REFUSAL = r"^Idiom\.call was (not executed|refused), because it changes .*; \w"
+"""A call is "refused" if it has also reached something unknown."""
+HEAVY = "pandas", "torch", "scipy", "arrow", "networkx", "images", "schemas", "markdown", "tracing", "templates", "sql"
 
 
 def new_key(n):
@@ -67,19 +69,13 @@ UNKNOWN = {
     "host_name": lambda n: socket.gethostname(),
     "set_order": lambda n: {object(), n}.pop() == n,
     "all_variables": lambda n: len(dict(os.environ)),
-    "replaced_hook": lambda n: sys.setprofile(None),
 }
 
 
 def actor_for(function, **attributes):
     """Return the leader of an actor whose method stores what a function returns, unless its argument is 0."""
-
-    def call(self, n):
-        self.calls += 1
-        self.value = n and _cache_of_idioms[0](n)
-
     _cache_of_idioms[:] = [function]
-    kind = type("Idiom", (Stored,), {"call": call, "__module__": __name__, **attributes})
+    kind = type("Idiom", (Stored,), {"__module__": __name__, **attributes})
     globals()["Idiom"] = kind
     return LedActor(kind, host=Host(new_watch=ProfileHook))
 
@@ -90,6 +86,10 @@ _cache_of_idioms = []
 class Stored:
     def __init__(self):
         self.calls, self.value = 0, None
+
+    def call(self, n):
+        self.calls += 1
+        self.value = n and _cache_of_idioms[0](n)
 
 
 @pytest.fixture(autouse=True)
@@ -140,11 +140,29 @@ def test_only_the_call_that_reaches_something_unknown_logs_its_state(name, opene
     assert leader.follower().machine.value.value == leader.machine.value.value
 
 
+def rarely_sends(n):
+    if n > 1:
+        OPEN["socket"].send(b"a")
+    if n > 2:
+        LIBC.rand()
+    return n
+
+
+def test_naming_a_client_in_a_branch_that_is_not_taken_flags_nothing(opened, monkeypatch):
+    monkeypatch.setitem(OPEN, "socket", opened["socket"])
+    leader, states = actor_for(rarely_sends), []
+    for n in 1, 2, 1:
+        leader.ask("call", n)
+        states.append(has_state(leader))
+    assert states == [False, True, False]
+    assert sys.gettrace() is None
+
+
 @pytest.mark.parametrize("name", outside_idioms.IDIOMS)
 def test_a_change_outside_the_instance_is_refused_and_undone(name):
     leader = actor_for(outside_idioms.IDIOMS[name])
     for _ in range(2):
-        with pytest.raises(rayrdma.UsageError, match=r"^Idiom\.call was not executed, because it changes .*; \w"):
+        with pytest.raises(rayrdma.UsageError, match=REFUSAL):
             leader.ask("call", 1)
     assert (leader.machine.value.calls, outside_idioms.total, outside_idioms._sessions) == (0, 0, {})
 

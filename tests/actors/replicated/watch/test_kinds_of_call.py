@@ -2,6 +2,8 @@
 
 import asyncio
 import os
+import queue
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import ray
@@ -154,3 +156,34 @@ class Stepper:
 def test_what_a_step_changes_is_not_blamed_on_its_method():
     with SimulatedCluster():
         assert rayrdma.replicated(Stepper).remote().run()
+
+
+class Sender:
+    """The test leaves its objects in the standard library, because each replica has its own copy of this module."""
+
+    def submit(self, descriptor):
+        queue.older.submit(os.write, descriptor, b"x")
+
+    def put(self):
+        queue.older.put(1)
+
+
+def test_work_for_an_older_thread_is_submitted_once(file, monkeypatch):
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(int).result()
+        monkeypatch.setattr(queue, "older", pool, raising=False)
+        with SimulatedCluster() as cluster:
+            actor = rayrdma.replicated(Sender).remote()
+            for _ in range(3):
+                actor.submit(file.fileno())
+            cluster.advance(0.5)
+    assert os.fstat(file.fileno()).st_size == 3
+
+
+@pytest.mark.parametrize("kind", ["Queue", "SimpleQueue"])
+def test_an_item_is_put_in_a_queue_once(kind, monkeypatch):
+    with SimulatedCluster() as cluster:
+        monkeypatch.setattr(queue, "older", getattr(queue, kind)(), raising=False)
+        rayrdma.replicated(Sender).remote().put()
+        cluster.advance(0.5)
+        assert queue.older.qsize() == 1

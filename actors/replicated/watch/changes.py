@@ -1,0 +1,134 @@
+"""Records what one command could change outside its instance, and then finds and undoes the changes (rule E8)."""
+
+from __future__ import annotations
+
+import math
+from asyncio import _get_running_loop
+from collections.abc import Callable
+from contextlib import suppress
+from contextvars import ContextVar
+from os import environ
+from typing import Any
+
+from rayrdma.actors.replicated.watch.known import Origin
+from rayrdma.actors.replicated.watch.named_values import Variable
+from rayrdma.actors.replicated.watch.outside_state import MAX_ALWAYS_COMPARED, MISSING, Contents, Place
+from rayrdma.replication.serde.process_settings import Setting, changed_settings, read_settings
+
+_VARIABLE_REMEDY = "keep the value in self, load it with functools.cache, or put 'cache' in the name of a cache"
+_CONTEXT_REMEDY = "keep the value in self, or reset the variable before the method returns"
+_RESET = object()
+_left_set: set[ContextVar[Any]] = set()
+"""The variables that a refused call has set first. Only the token that it has dropped could unset them."""
+
+
+class Changes:
+    """The values outside the instance that a command has reached, as they were before it could change them.
+
+    Args:
+        flag: is called with a change that may be harmless, so that the command is only replicated by state.
+    """
+
+    def __init__(self, flag: Callable[[str], None]) -> None:
+        self._flag = flag
+        self._variables: dict[tuple[int, str], tuple[Place, Any]] = {}
+        self._labels: dict[Contents, str] = {}
+        self._compared: set[Contents] = set()  # of the others, only the signs are compared
+        self._released: list[Contents] = []  # those to compare as soon as a function starts that may store
+        self._may_store = False
+        self._context_variables: dict[ContextVar[Any], Any] = {}
+        self._settings: tuple[dict[str, Setting], dict[str, str]] | None = None
+
+    def add_variable(self, key: tuple[int, str], place: Place, value: Any) -> None:
+        """Record a variable's value, unless that is known from earlier in the command."""
+        self._variables.setdefault(key, (place, value))
+
+    def add_contents(self, contents: Contents, variable: Variable, is_new: bool) -> None:
+        """Watch a variable's value. Unless its record is new, a read or another thread may have changed it since."""
+        if contents not in self._labels:
+            self._labels[contents] = variable.place.label
+            if not (is_new or contents.has_same_signs()):
+                contents.record()
+                is_new = True
+        if contents in self._compared:
+            return
+        is_released = variable.to_release < contents.depth or contents.depth == math.inf
+        is_small = contents.size <= MAX_ALWAYS_COMPARED
+        if variable.to_store < contents.depth or (is_released and (is_small or self._may_store)):
+            self._compare(contents, is_new)
+        elif is_released:
+            self._released.append(contents)
+
+    def expect_store(self) -> None:
+        """Note that a function starts which may change whatever it gets hold of."""
+        self._may_store = True
+        while self._released:
+            if (contents := self._released.pop()) not in self._compared:
+                self._compare(contents, is_new=False)
+
+    def _compare(self, contents: Contents, is_new: bool) -> None:
+        self._compared.add(contents)
+        # No code of this command can have changed its items yet, but it may have changed a sign.
+        if not (is_new or contents.has_same_items()) and contents.has_same_signs():
+            contents.record()
+
+    def add_context_variable(self, variable: ContextVar[Any], is_reset: bool) -> None:
+        """Record a context variable that is about to be set or reset."""
+        if _get_running_loop() is not None:  # each call of an async actor has a context of its own
+            return
+        if variable in _left_set:
+            self._context_variables[variable] = _RESET if is_reset else MISSING
+        elif variable not in self._context_variables and not is_reset:
+            self._context_variables[variable] = MISSING
+            with suppress(LookupError):
+                self._context_variables[variable] = variable.get()
+
+    def add_settings(self) -> None:
+        """Record the settings of the process, because one may be about to change."""
+        self._settings = self._settings or (read_settings(), dict(environ))
+
+    def undo(self) -> str:
+        """Undo the changes, and return the first with its remedy."""
+        changes = self._undo_settings() if self._settings else []
+        for label in self._undo_variables():
+            changes.append(f"{label}, which is not replicated; {_VARIABLE_REMEDY}")
+        if self._context_variables:
+            changes += self._undo_context_variables()
+        return changes[0] if changes else ""
+
+    def _undo_variables(self) -> list[str]:
+        changed = []
+        for place, before in self._variables.values():
+            if place.has_changed(before):
+                if place.origin is Origin.USER:
+                    place.write(before)
+                    changed.append(place.label)
+                else:  # it may be a cache or a counter, so only the result of this call has to be kept
+                    self._flag(f"changes {place.label}")
+        for contents, label in self._labels.items():
+            if not (contents.has_same_signs() and (contents not in self._compared or contents.has_same_items())):
+                changed += [label] * contents.users.has_changed(undoes=True)
+                if contents.libraries.has_changed(undoes=False):
+                    self._flag(f"changes a library's object in {label}")
+        return changed
+
+    def _undo_context_variables(self) -> list[str]:
+        changes = []
+        for variable, before in self._context_variables.items():
+            if before is not _RESET and variable.get(before) is not before:
+                _left_set.add(variable) if before is MISSING else variable.set(before)
+                changes.append(f"the context variable {variable.name}, which is not replicated; {_CONTEXT_REMEDY}")
+        return changes
+
+    def _undo_settings(self) -> list[str]:
+        assert self._settings is not None
+        settings, environment = self._settings
+        changes = []
+        for name, setting in changed_settings(settings).items():
+            setting.restore()
+            changes.append(f"{name}, which is not replicated; {setting.remedy}")
+        for name in sorted({*environment, *environ}):
+            if (before := environment.get(name)) != environ.get(name):
+                environ.pop(name) if before is None else environ.update({name: before})
+                changes.append("os.environ, which is not replicated; set the variable in the actor's runtime_env")
+        return changes

@@ -1,0 +1,210 @@
+"""Reads from a function's bytecode whether it can change a value, so that a large one is compared only then (rule E8).
+
+The analysis follows each name through attributes, lookups and local variables. It errs on one side only: after an
+instruction that it does not know, such as one of a later Python, any value may have gone anywhere.
+"""
+
+from __future__ import annotations
+
+import dis
+import math
+import re
+from collections import defaultdict
+from collections.abc import Iterator
+from itertools import pairwise
+from types import CodeType
+
+from rayrdma.replication.executor.apparent_writes import CHANGING_NAMES
+
+Path = tuple[str, ...]
+"""How code has got a value: a variable's name, followed by attributes and `_ITEM`s."""
+_ITEM = "[]"
+_NEW: Path = ("<new>",)
+_UNKNOWN: Path = ("<unknown>",)
+_NULL: Path = ("<null>",)
+"""What the interpreter puts beside a function that is not a method."""
+_CHANGING_FUNCTIONS = frozenset(
+    {"heapify", "heappop", "heappush", "heappushpop", "heapreplace", "insort", "insort_left", "insort_right"}
+    | {"shuffle", "setattr", "delattr", "setitem", "delitem", "iadd", "iconcat", "ior", "methodcaller", "pack_into"}
+    | {"readinto", "copyto", "fill_diagonal", "place", "put", "put_along_axis", "putmask", "at", "exec", "eval"}
+    | {"__setattr__", "__delattr__", "__setitem__", "__delitem__"}
+)
+"""These change an argument."""
+_CHANGING_METHODS = CHANGING_NAMES | {
+    *("difference_update", "intersection_update", "symmetric_difference_update", "__iadd__", "__ior__"),
+    *("fill", "partition", "resize", "byteswap", "frombytes", "fromlist"),
+}
+_ITEM_METHODS = "get", "setdefault", "pop"
+_IGNORED = "NOP", "EXTENDED_ARG", "PRECALL", "KW_NAMES", "NOT_TAKEN", "RESUME", "TO_BOOL", "FOR_ITER"
+_CONSTANTS = "LOAD_CONST", "LOAD_SMALL_INT"
+_RESULTS_OF_READS = "CONTAINS_OP", "COMPARE_OP", "IS_OP", "UNARY_NOT", "UNARY_NEGATIVE"
+_LOCAL_ACCESSES = re.compile(r"(LOAD|STORE)_FAST(?!_AND_CLEAR)")
+
+
+class Uses:
+    """What one function does with the values that it names."""
+
+    def __init__(self, code: CodeType, steps: list[dis.Instruction]) -> None:
+        self._code = code
+        self._stack: list[Path] = []
+        self._sources: dict[str, set[Path]] = defaultdict(set)  # what is assigned to each local variable
+        self._targets: set[Path] = set()
+        self._kept: set[Path] = set()  # what is stored in an attribute or an item
+        self._released: set[Path] = {(name,) for name in code.co_cellvars}  # other code may get hold of these
+        for step in steps:
+            if step.is_jump_target and step.opname != "FOR_ITER":  # another branch may leave other values
+                self._release(len(self._stack))
+            if step.opname not in _IGNORED and not (self._load(step) or self._store(step) or self._compute(step)):
+                self._release(len(self._stack))
+        # The argument ``out`` of NumPy's functions.
+        if any(type(each) is tuple and "out" in each for each in code.co_consts):
+            self._targets.add(_UNKNOWN)
+        self._targets = {each for path in self._targets for each in self._origins(path)}
+        self._released = {each for path in self._released for each in self._origins(path)}
+        self._kept = {each for path in self._kept for each in self._origins(path)}
+
+    def lookups_before_store(self, name: str) -> float:
+        """Return how many lookups lead from a name to what the function changes; infinite if it changes nothing."""
+        is_kept = any(path[-1] == name for path in self._kept)  # then a store through ``self`` may change it
+        return 0 if is_kept else _fewest_lookups(name, self._targets)
+
+    def lookups_before_release(self, name: str) -> float:
+        """Return how many lookups lead from a name to what the function passes on, returns or puts somewhere."""
+        return _fewest_lookups(name, self._released)
+
+    def releases(self, name: str) -> bool:
+        """Return whether the function passes a variable's value itself on, or takes its ``__dict__``."""
+        paths = self._released | self._targets
+        return any(path[-1] == name for path in self._released) or any((name, "__dict__") in pairwise(p) for p in paths)
+
+    def may_store_outside(self, is_actors_method: bool) -> bool:
+        """Return whether the function may change anything but its actor and the objects that it creates."""
+        first = self._code.co_varnames[: min(1, self._code.co_argcount)]
+        own = {_NEW, first} if self._code.co_name in ("__init__", "__post_init__") else {_NEW}
+        return any(path not in own and not (is_actors_method and path[:1] == first) for path in self._targets)
+
+    def _pop(self) -> Path:
+        return self._stack.pop() if self._stack else _UNKNOWN
+
+    def _release(self, count: int) -> None:
+        self._released.update([self._pop() for _ in range(count)])
+
+    def _load(self, step: dis.Instruction) -> bool:
+        name, stack = step.opname, self._stack
+        if name in _CONSTANTS and type(step.argval) is not slice:
+            # ``getattr(value, "name")`` computes no name.
+            stack.append((*_NEW, step.argval) if type(step.argval) is str and _is_getattr(stack[-3:-1]) else _NEW)
+        elif name == "PUSH_NULL":
+            stack.append(_NULL)
+        elif name in ("LOAD_GLOBAL", "LOAD_DEREF", "LOAD_ATTR", "LOAD_METHOD"):
+            is_attribute = name in ("LOAD_ATTR", "LOAD_METHOD")
+            owner = self._pop() if is_attribute else ()
+            if step.argval in _CHANGING_FUNCTIONS:
+                self._targets.add(_UNKNOWN)
+            elif is_attribute and step.argval in _CHANGING_METHODS:
+                self._targets.add(owner)
+            stack += [(*owner, step.argval), *[_NULL] * (_effect(step) - (not is_attribute))]
+        elif accesses := _LOCAL_ACCESSES.findall(name):  # from Python 3.13 on, an instruction may have two
+            for access, variable in zip(accesses, names_in(step), strict=True):
+                stack.append((variable,)) if access == "LOAD" else self._sources[variable].add(self._pop())
+        elif name in ("COPY", "SWAP") and step.argval <= len(stack):
+            if name == "COPY":
+                stack.append(stack[-step.argval])
+            else:
+                stack[-1], stack[-step.argval] = stack[-step.argval], stack[-1]
+        else:
+            return False
+        return True
+
+    def _store(self, step: dis.Instruction) -> bool:
+        name = step.opname
+        if name.endswith(("_GLOBAL", "_DEREF")) and name.startswith(("STORE_", "DELETE_")):
+            self._release(name.startswith("STORE_"))
+            if step.argval in self._code.co_cellvars:
+                self._sources[step.argval].add(_UNKNOWN)
+            else:
+                self._targets.add(_UNKNOWN)
+        elif name in ("STORE_ATTR", "STORE_SUBSCR", "STORE_SLICE", "DELETE_ATTR", "DELETE_SUBSCR"):
+            self._release({"ATTR": 0, "SUBSCR": 1, "SLICE": 2}[name.partition("_")[2]])
+            self._targets.add(self._pop())
+            if name.startswith("STORE_"):
+                self._kept.add(value := self._pop())
+                self._released.add(value)
+        elif name == "BINARY_OP" and step.argrepr.endswith("="):  # ``+=`` changes a list or an array in place
+            self._release(1)
+            self._targets.add(target := self._pop())
+            self._stack.append(target)
+        else:
+            return False
+        return True
+
+    def _compute(self, step: dis.Instruction) -> bool:
+        name = step.opname
+        if name == "BINARY_SUBSCR" or (name == "BINARY_OP" and step.argrepr == "[]"):
+            key, container = self._pop(), self._pop()
+            if key != _NEW:  # it may be a slice, whose items are the container's own
+                self._released.add((*container, _ITEM))
+            self._stack.append((*container, _ITEM))
+        elif name == "GET_ITER":
+            self._stack.append((*self._pop(), _ITEM))
+        elif name in ("CALL", "CALL_KW"):
+            self._call(step.argval + (name == "CALL_KW"))
+        elif name in _RESULTS_OF_READS:
+            del self._stack[_effect(step) - 1 :]
+            self._stack.append(_NEW)
+        elif name in ("BINARY_OP", "BUILD_LIST", "BUILD_SET", "BUILD_MAP", "BUILD_CONST_KEY_MAP", "BUILD_TUPLE"):
+            self._release(1 - _effect(step))
+            self._stack.append(_NEW)
+        elif name == "POP_TOP" or name.startswith("POP_JUMP"):
+            self._pop()
+            self._release(len(self._stack) * (name != "POP_TOP"))
+        else:
+            return False
+        return True
+
+    def _call(self, count: int) -> None:
+        arguments = [self._pop() for _ in range(count)][::-1]
+        pair = self._pop(), self._pop()
+        function = pair[1] if pair[0] == _NULL else pair[0]
+        result = _UNKNOWN
+        if function == ("len",):
+            arguments, result = [], _NEW
+        elif function == ("getattr",) and arguments[1:] and arguments[1][:1] == _NEW and arguments[1][1:]:
+            self._released.add((*arguments.pop(0), arguments[0][1]))  # the result, which may also be the default
+        elif function[1:] and function[-1] in _ITEM_METHODS:
+            result = (*function[:-1], _ITEM)
+        elif function[1:] and function[-1] in ("items", "values", "keys"):
+            arguments.append((*function[:-1], _ITEM))
+        else:
+            arguments += pair
+        self._released.update(arguments)
+        self._stack.append(result)
+
+    def _origins(self, path: Path, followed: frozenset[str] = frozenset()) -> Iterator[Path]:
+        """Yield the paths that a path may stand for, with its local variable replaced by what was assigned to that."""
+        name, code = path[0], self._code
+        if name not in self._sources or name in code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]:
+            yield path
+        if len(followed) > 3:  # the number of paths grows exponentially
+            yield from (_UNKNOWN, *((part,) for each in self._sources.values() for source in each for part in source))
+        elif name not in followed:
+            for source in self._sources.get(name, ()):
+                yield from self._origins(source + path[1:], followed | {name})
+
+
+def names_in(step: dis.Instruction) -> tuple[str, ...]:
+    """Return the names of the variables or attributes that an instruction uses."""
+    is_named = any(step.opcode in each for each in (dis.hasname, dis.haslocal, dis.hasfree))
+    return () if not is_named else step.argval if type(step.argval) is tuple else (step.argval,)
+
+
+def _effect(step: dis.Instruction) -> int:
+    return dis.stack_effect(step.opcode, step.arg)
+
+
+def _is_getattr(pair: list[Path]) -> bool:
+    return ("getattr",) in pair
+
+
+def _fewest_lookups(name: str, paths: set[Path]) -> float:
+    return min((path[path.index(name) :].count(_ITEM) for path in paths if name in path), default=math.inf)
