@@ -11,20 +11,17 @@ from collections import deque
 from collections.abc import Iterator
 from functools import lru_cache, partial
 from inspect import getattr_static, unwrap
-from itertools import chain, islice
-from operator import is_not
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from rayrdma.actors.replicated.code.packages import is_installed, package_of
+from rayrdma.actors.replicated.watch.known import Known, Origin
+from rayrdma.actors.replicated.watch.outside_state import MISSING, Contents, Place, is_cache
 from rayrdma.replication.serde.definitions import global_names, is_by_value
 from rayrdma.replication.serde.process_settings import Setting
 
-MAX_WATCHED_PARTS = 1000
-"""How many of the containers and objects in one variable are compared. It may be a large table."""
 REMEDY = "keep that value in self, or put 'cache' in its name if the methods can do without it"
 _CONSTRUCTORS = "__init__", "__post_init__", "__new__"
-_UNSET = object()
 
 
 class _Variable(NamedTuple):
@@ -38,71 +35,50 @@ class _Variable(NamedTuple):
         return self.owner.__globals__ if isinstance(self.owner, FunctionType) else vars(self.owner)
 
     def read(self) -> Any:
-        return self.namespace.get(self.name, _UNSET)
+        return self.namespace.get(self.name, MISSING)
 
     def write(self, value: Any) -> None:
-        if isinstance(self.owner, type):
-            setattr(self.owner, self.name, value)
-        elif value is _UNSET:
-            self.namespace.pop(self.name, None)
-        else:
-            self.namespace[self.name] = value
+        Place(self.owner if isinstance(self.owner, type) else self.namespace, self.name, "", Origin.USER).write(value)
 
 
 class SharedVariables:
     """The present values of the variables that both a class's constructor and its methods use."""
 
     def __init__(self, cls: type) -> None:
-        self._values = [(each, each.read(), is_lazy) for each, is_lazy in _shared_variables(cls)]
-        self._contents = [[(part, _content(part)) for part in _parts(value, cls)] for _, value, _ in self._values]
+        self._values = [(each, _record(cls, each), is_lazy) for each, is_lazy in _shared_variables(cls)]
 
     def changed(self) -> dict[str, Setting]:
         """Return the variables that have been assigned or changed in place since, by their names for a message."""
         found = {}
-        for (variable, value, is_lazy), contents in zip(self._values, self._contents, strict=True):
-            changed = [(part, old) for part, old in contents if _differs(part, old)]
-            if changed or (variable.read() is not value and not is_lazy):
+        for variable, contents, is_lazy in self._values:
+            is_assigned = variable.read() is not contents.value and not is_lazy
+            # This ignores a generator that has only advanced, because a constructor may draw from the default one.
+            is_touched = not contents.has_same_items()
+            if is_assigned or (is_touched and contents.users.has_changed(undoes=False, is_strict=True)):
                 owner, name = variable
                 label = f"{owner.__name__}.{name}" if isinstance(owner, type) else f"the global {name}"
-                found[label] = Setting(value, partial(_restore, variable, value, changed), REMEDY)
+                found[label] = Setting(contents.value, partial(_restore, variable, contents), REMEDY)
         return found
 
 
-def _parts(value: Any, cls: type) -> list[Any]:
-    """Return the containers in a value, including the attributes of the user's objects."""
-    found, pending, seen = [], [value], set[int]()
-    for part in islice(pending, MAX_WATCHED_PARTS):  # the loop appends to the list
-        if id(part) in seen:
-            continue
-        seen.add(id(part))
-        if isinstance(part, dict | list | set | deque):
-            found.append(part)
-        if isinstance(part, dict):
-            pending += [item for key, item in [*islice(part.items(), MAX_WATCHED_PARTS)] if not _is_cache(key)]
-        elif isinstance(part, list | tuple | deque):
-            pending += [*islice(part, MAX_WATCHED_PARTS)]
-        elif _is_users(type(part).__module__, cls) and not isinstance(part, type):
-            pending.append(getattr(part, "__dict__", None))
-    return found
+@lru_cache(maxsize=256)
+def _records_of(cls: type) -> dict[_Variable, Contents]:
+    """Return the latest records for a class. Checking one takes much less time than creating it."""
+    return {}
 
 
-def _content(part: Any) -> list[Any]:
-    return [*chain.from_iterable(part.items())] if isinstance(part, dict) else [*part]
+def _record(cls: type, variable: _Variable) -> Contents:
+    records, value = _records_of(cls), variable.read()
+    if (contents := records.get(variable)) is None or not (contents.value is value and contents.is_unchanged()):
+        contents = records[variable] = Contents(value, Origin.USER, Known(cls))
+    return contents
 
 
-def _differs(part: Any, old: list[Any]) -> bool:
-    now = _content(part)
-    return len(now) != len(old) or any(map(is_not, now, old))
-
-
-def _restore(variable: _Variable, value: Any, contents: list[tuple[Any, list[Any]]]) -> None:
+def _restore(variable: _Variable, contents: Contents) -> None:
     """Undo the changes. A second attempt would otherwise find nothing to change, and be accepted."""
-    if variable.read() is not value:
-        variable.write(value)
-    for part, old in contents:
-        part.clear()
-        fill = part.extend if isinstance(part, list | deque) else part.update
-        fill(dict(zip(old[::2], old[1::2], strict=True)) if isinstance(part, dict) else old)
+    if variable.read() is not contents.value:
+        variable.write(contents.value)
+    contents.users.has_changed(undoes=True, is_strict=True)
 
 
 @lru_cache(maxsize=256)
@@ -120,7 +96,7 @@ def _shared_variables(cls: type) -> list[tuple[_Variable, bool]]:
         is_named = key in constructors.variables or id(value) in constructors.containers
         # A table that only one function uses, and fills, is that function's own cache.
         is_memo = len(users) == 1 and constructors.users.get(key) == users and all(map(_fills_table, users))
-        if is_named and not (is_definition or is_memo or _is_cache(variable.name)):
+        if is_named and not (is_definition or is_memo or is_cache(variable.name)):
             found.append((variable, any(_assigns(each, variable.name) for each in users)))
     return found
 
@@ -213,7 +189,3 @@ def _assigns(function: FunctionType, name: str) -> bool:
 
 def _fills_table(function: FunctionType) -> bool:
     return any(step.opname == "STORE_SUBSCR" or step.argval == "setdefault" for step in _steps(function))
-
-
-def _is_cache(name: object) -> bool:
-    return isinstance(name, str) and "cache" in name.lower()

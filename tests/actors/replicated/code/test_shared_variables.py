@@ -19,6 +19,7 @@ class Config:
 
 REGISTRY = {}
 NESTED = {"limits": [1]}
+ROWS = [[0] for _ in range(2000)]
 CONFIG = Config()
 MODELS = {}
 CREATED = []
@@ -88,6 +89,14 @@ class Nested:
         return NESTED["limits"]
 
 
+class ChangingLastRow:
+    def __init__(self):
+        ROWS[-1][0] = 1
+
+    def get(self):
+        return ROWS[-1]
+
+
 class Configuring:
     def __init__(self):
         CONFIG.set_rate(2)
@@ -114,6 +123,7 @@ REFUSED = {
     ThroughModule: "the global REGISTRY",
     Decorated.__wrapped__: "the global REGISTRY",
     Nested: "the global NESTED",
+    ChangingLastRow: "the global ROWS",
     Configuring: "the global CONFIG",
 }
 
@@ -121,7 +131,7 @@ REFUSED = {
 @pytest.mark.parametrize("cls", REFUSED)
 def test_a_change_that_the_methods_would_miss_is_refused_and_undone(cls):
     def read():
-        return copy.deepcopy([REGISTRY, NESTED, vars(CONFIG), Items.items, Items.size])
+        return copy.deepcopy([REGISTRY, NESTED, ROWS, vars(CONFIG), Items.items, Items.size])
 
     before = read()
     with pytest.raises(rayrdma.UsageError, match=f"__init__ changes {REFUSED[cls]}, .* keep that value in self"):
