@@ -1,0 +1,179 @@
+"""The hook beside other tools, and in actors that cannot afford a flagged call. Each is right, or names a remedy."""
+
+import asyncio
+import bdb
+import cProfile
+import ctypes
+import os
+import sys
+from contextlib import contextmanager, suppress
+
+import pytest
+
+import rayrdma
+from rayrdma.actors.replicated.watch.hook import ProfileHook
+from rayrdma.replication.state_machine.execution import Execution
+from rayrdma.testing import SimulatedCluster
+
+LIBC = ctypes.CDLL(None)
+seen = []
+
+
+class Debugger(bdb.Bdb):
+    """Steps through all code."""
+
+    def __init__(self):
+        super().__init__()
+        self.functions = set()
+
+    def user_line(self, frame):
+        self.functions.add(frame.f_code.co_name)
+
+
+@contextmanager
+def debugger():
+    tool = Debugger()
+    tool.reset()
+    sys.settrace(tool.trace_dispatch)
+    try:
+        yield
+    finally:
+        sys.settrace(None)
+    assert "act" in tool.functions
+
+
+@contextmanager
+def profiler():
+    with cProfile.Profile() as tool:
+        yield
+        os.getloadavg()
+    assert any("getloadavg" in str(entry.code) for entry in tool.getstats())
+
+
+@contextmanager
+def coverage():
+    tool = pytest.importorskip("coverage").Coverage(data_file=None, config_file=False, include=[__file__])
+    tool.start()
+    try:
+        yield
+    finally:
+        tool.stop()
+    assert Worker.act.__code__.co_firstlineno + 1 in tool.get_data().lines(__file__)
+
+
+class Worker:
+    def __init__(self):
+        self.calls, self.lock = [], None
+
+    def act(self, how):
+        self.calls.append(how)
+        if how == "keep":
+            seen.append(1)
+        elif isinstance(how, int):
+            os.write(how, b"x")
+        return len(self.calls)
+
+    def draw(self, _):
+        return LIBC.rand()
+
+    async def draw_later(self):
+        library = LIBC
+        await asyncio.sleep(0)
+        return library.rand()
+
+    def profiled(self, how):
+        with cProfile.Profile():
+            return self.act(how)
+
+    def replacing(self, how):
+        sys.setprofile(lambda *_: None)
+        return self.act(how)
+
+    def replacing_for_a_while(self, how):
+        previous = sys.getprofile()
+        sys.setprofile(None)
+        try:
+            return self.act(how)
+        finally:
+            sys.setprofile(previous)
+
+    def spoil(self, is_spoilt, descriptor=None):
+        self.lock = (each for each in ()) if is_spoilt else None
+        return descriptor and self.act(descriptor)
+
+
+@pytest.fixture
+def file(tmp_path):
+    with (tmp_path / "effects").open("wb") as opened:
+        yield opened.fileno()
+
+
+def verdict(method, how):
+    watch = ProfileHook(execution := Execution())
+    watch.run(Worker, getattr(Worker(), method), (how,), {})
+    return "refused" if watch.undo_changes() else "flagged" if execution.effect else "replayed"
+
+
+@pytest.mark.versions
+@pytest.mark.parametrize("tool", [debugger, profiler, coverage])
+def test_a_tool_changes_no_verdict_and_keeps_working(tool, file):
+    with tool():
+        verdicts = [*(verdict("act", how) for how in ("", file, "keep")), verdict("draw", "")]
+    assert verdicts == ["replayed", "flagged", "refused", "flagged"]
+
+
+@pytest.mark.versions
+@pytest.mark.parametrize("method", ["profiled", "replacing", "replacing_for_a_while"])
+def test_a_method_cannot_hide_a_change_by_replacing_the_hook(method, monkeypatch):
+    monkeypatch.setattr(sys.modules[__name__], "seen", [])
+    assert (verdict(method, "keep"), sys.getprofile()) == ("refused", None)
+
+
+@pytest.mark.versions
+def test_each_step_of_a_coroutine_that_holds_a_client_is_flagged():
+    coroutine, watch = Worker().draw_later(), ProfileHook(execution := Execution())
+    for _ in range(2):
+        execution.effect = ""
+        with suppress(StopIteration):
+            watch.run(Worker, coroutine.send, (None,), {})
+        watch.undo_changes()
+        assert execution.effect
+
+
+@pytest.mark.world
+def test_a_method_that_replaces_the_hook_gets_a_remedy():
+    with SimulatedCluster():
+        actor = rayrdma.replicated(Worker).remote()
+        with pytest.raises(rayrdma.UsageError, match=r"changes the profile hook, .*; use a sampling profiler"):
+            actor.replacing("")
+        assert actor.act("") == 1
+
+
+@pytest.mark.world
+@pytest.mark.parametrize("replicas", [1, 3])
+def test_an_effect_happens_once_with_only_one_replica_left(replicas, file):
+    with SimulatedCluster() as cluster:
+        actor = rayrdma.replicated(replicas=replicas)(Worker).options(name="worker").remote()
+        for _ in range(5):
+            actor.act("")
+        for process in [process for process, replica in cluster._replicas if not replica.is_leader]:
+            cluster._world.kernel.kill(process)
+        actor.act(file)
+        with pytest.raises(rayrdma.UsageError, match="changes the global seen"):
+            actor.act("keep")
+        cluster.kill_leader(actor)
+        assert (actor.act(""), os.fstat(file).st_size) == (7, 1)
+
+
+@pytest.mark.world
+def test_an_unknown_call_that_leaves_a_state_that_cannot_be_copied_is_refused(file):
+    with SimulatedCluster() as cluster:
+        actor = rayrdma.replicated(Worker).remote()
+        for _ in range(5):  # so that the next call is not due
+            actor.spoil(False)
+        with pytest.raises(
+            rayrdma.RayrdmaError, match=r"Worker\.lock cannot be copied.*; create it.*except for its I/O"
+        ):
+            actor.spoil(True, file)
+        cluster.kill_leader(actor)
+        assert actor.act("") == 1

@@ -1,0 +1,44 @@
+"""The tests of the hook fail if one of its rules is removed."""
+
+import importlib
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from rayrdma.actors.replicated.determinism.install import installed
+from rayrdma.actors.replicated.watch import hook
+from rayrdma.laboratory.mutants.diff import read_patches
+from tests.actors.replicated.watch import outside_idioms, test_bad_input, test_cost, test_hook
+from tests.simulation.mutants.mutant import Mutant
+from tests.simulation.test_execution_rules import install
+
+PATCHES = read_patches(Path(__file__).with_name("mutants.diff"))
+SCENARIOS = {
+    "replaced_hook": lambda: test_bad_input.verdict("replacing", "") == "refused" or pytest.fail("it was accepted"),
+    "named_client": lambda: test_bad_input.verdict("draw", "") == "flagged" or pytest.fail("it was replayed"),
+    "held_client": test_bad_input.test_each_step_of_a_coroutine_that_holds_a_client_is_flagged,
+    "closed_argument": partial(test_cost.test_a_similar_method_that_reaches_other_code_is_watched, "argument"),
+}
+"""Any other mutant is named after the idiom that it fails to refuse."""
+
+
+@pytest.fixture
+def _new_variables():
+    """Give the idioms their first values, and discard what a mutant lets them change."""
+    importlib.reload(outside_idioms)
+    yield
+    vars(outside_idioms).pop("number_1", None)
+    importlib.reload(outside_idioms)
+
+
+@pytest.mark.usefixtures("_new_variables")
+@pytest.mark.parametrize("patch", PATCHES, ids=lambda patch: patch.told_by)
+def test_a_mutant_is_caught(patch, monkeypatch):
+    refuse = partial(test_hook.test_a_change_outside_the_instance_is_refused_and_undone, patch.told_by)
+    install(Mutant(patch.name, "", patch.edits), monkeypatch)
+    # `rejecting_missing_names` is of no use here, because the hook follows no lines beside its tracer.
+    monkeypatch.setattr(hook, "find_interruption", (errors := []).append)
+    with installed(), pytest.raises((AssertionError, pytest.fail.Exception)):
+        SCENARIOS.get(patch.told_by, refuse)()
+    assert not errors
