@@ -150,7 +150,10 @@ def format_name_list(names: Iterable[str]) -> str:
 def read_member_classes(path: str) -> dict[str, str]:
     """Return the class name of each actor in a stored pool, by actor name. No stored code runs."""
     stored = read_stored_state(path)
-    return {} if stored is None else {record.name: record.kind for record in list_members(stored)}
+    try:
+        return {} if stored is None else {record.name: record.kind for record in list_members(stored)}
+    except LaterFormat as error:
+        raise LaterFormat(f"the actors in {display_path(path)} cannot be opened here: {error}") from None
 
 
 def cached_member_classes(path: str) -> dict[str, str]:
