@@ -47,7 +47,6 @@ from rayrdma.replication.executor.trial_schedule import TryingFollower
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.serde.values import dump
 from rayrdma.replication.state_machine.execution import Execution, StrayThreads, Watch
-from rayrdma.replication.state_machine.outcomes import state_digest
 from rayrdma.replication.state_machine.verifier import Difference, MethodNames
 from rayrdma.version import DIGEST_FORMAT
 
@@ -217,7 +216,6 @@ class Auditor(TryingFollower):
             return 0
         actors = participants or attempt.actors
         is_transaction = bool(participants)
-        time_ns = attempt.command[2].time_ns
         is_due = attempt.is_due
         if must_verify := self.may_verify and self.must_verify(actors):
             self._await_follower(actors)
@@ -227,17 +225,13 @@ class Auditor(TryingFollower):
         if attempt.digest is not None and not is_transaction:
             digest = attempt.digest()
         elif must_verify or is_varying:
-            digest = state_digest(partial(self.state_digest, actors, is_transaction))
-        elif info.is_user_code and not is_transaction and self._is_tiny(actors[0], is_due):
-            meter = self._execution.digest_work
-            limit_ns = meter.total_ns + MAX_TINY_DIGEST_NS
-            digest = state_digest(partial(self.state_digest, actors, False))
-            if meter.total_ns > limit_ns or not digest:
-                self._outgrown.add(actors[0])
-        elif time_ns >= (self._budget.available_ns if is_due else self._budget.spare_ns) and info.is_user_code:
-            with self._budget.spending(time_ns):
-                if self._may_digest_call(actors):
-                    digest = state_digest(partial(self.state_digest, actors, is_transaction))
+            digest = self.digest_or_zero(actors, is_transaction)
+        elif info.is_user_code:
+            digest = 0 if is_transaction else self._digest_if_tiny(actors, is_due)
+            time_ns = attempt.command[2].time_ns
+            if not digest and time_ns >= (self._budget.available_ns if is_due else self._budget.spare_ns):
+                with self._budget.spending(time_ns):
+                    digest = self.digest_or_zero(actors, is_transaction) if self._may_digest_call(actors) else 0
         if digest:
             for actor in actors:
                 self._unaudited.pop(actor, None)
@@ -255,11 +249,18 @@ class Auditor(TryingFollower):
                 self._unaudited[actor] = self._unaudited.get(actor, 0) + weight
         return 0
 
-    def _is_tiny(self, actor: str, is_due: bool) -> bool:
+    def _digest_if_tiny(self, actors: Actors, is_due: bool) -> int:
+        actor = actors[0]
         if is_due:  # the actor may have shrunk
             self._outgrown.discard(actor)
-        is_excluded = actor in self._outgrown or actor in self._costly
-        return not is_excluded and self.measured_size(actor) < MAX_TINY_STATE_BYTES
+        if actor in self._outgrown or actor in self._costly or self.measured_size(actor) >= MAX_TINY_STATE_BYTES:
+            return 0
+        meter = self._execution.digest_work
+        limit_ns = meter.total_ns + MAX_TINY_DIGEST_NS
+        digest = self.digest_or_zero(actors, False)
+        if meter.total_ns > limit_ns or not digest:
+            self._outgrown.add(actor)
+        return digest
 
     def _warn_of_varying_result(self, info: MethodInfo, actors: Actors) -> None:
         if info.names not in self._warned_of_varying and not self.is_below(actors, MAX_CALL_DIGEST_BYTES):
@@ -412,7 +413,7 @@ class Auditor(TryingFollower):
         if is_slow and self._begin_background_digest(request, measures_size=request.wants != COMPARE):
             return Outcome(format=DIGEST_FORMAT, digest_follows=True)
         with self._budget.spending(self.time):
-            digest = state_digest(lambda: self.state_digest((actor,), True))
+            digest = self.digest_or_zero((actor,), True)
         if not digest:
             self.check_copyable(actor)
         return Outcome(state=digest, format=DIGEST_FORMAT)

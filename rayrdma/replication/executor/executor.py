@@ -81,7 +81,7 @@ from rayrdma.replication.serde.calls import NO_ARGUMENTS, error_in, pack, pack_e
 from rayrdma.replication.serde.sets import has_own_set
 from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES
 from rayrdma.replication.state_machine.execution import THREAD_REMEDY, StrayThreads
-from rayrdma.replication.state_machine.outcomes import outcome_of, state_digest, with_all_results
+from rayrdma.replication.state_machine.outcomes import outcome_of, with_all_results
 from rayrdma.replication.state_machine.step_inputs import weight_of
 
 MAX_SHARED_SLOT_STATE_BYTES = 1 << 12
@@ -363,7 +363,7 @@ class Executor(Auditor):
         if not is_affordable:
             return
         is_large = not self.is_below(attempt.actors, COSTLY_CHECK_BYTES)
-        attempt.digest = cache(partial(state_digest, partial(self.state_digest, attempt.actors, False)))
+        attempt.digest = cache(partial(self.digest_or_zero, attempt.actors, False))
         # A huge state is not loaded by its check. If it does not load, its next stored snapshot reports that.
         with suppress(Exception) if is_large else nullcontext():
             if not savepoint.reproduces(attempt.digest):

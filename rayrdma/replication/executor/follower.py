@@ -36,7 +36,7 @@ from rayrdma.replication.executor.second_replay import Compared
 from rayrdma.replication.serde.array_digests import old_array_digests
 from rayrdma.replication.serde.calls import pack_exception
 from rayrdma.replication.state_machine.execution import Execution
-from rayrdma.replication.state_machine.outcomes import first_error, state_digest
+from rayrdma.replication.state_machine.outcomes import first_error
 from rayrdma.replication.state_machine.step_inputs import weight_of
 from rayrdma.replication.state_machine.verifier import Difference, MethodNames, Replayed, Verifier
 
@@ -125,6 +125,13 @@ class Follower(Sessions, ABC):
     @abstractmethod
     def state_digest(self, actors: Actors, with_primitives: bool) -> int:
         """Return a digest of the states of some actors. No later rollback replays the calls that it covers."""
+
+    def digest_or_zero(self, actors: Actors, with_primitives: bool) -> int:
+        """Return `state_digest`, or 0 if a state cannot be pickled. The next snapshot then names the attribute."""
+        try:
+            return self.state_digest(actors, with_primitives)
+        except Exception:
+            return 0
 
     @abstractmethod
     def sent_digest(self, actors: Actors) -> int:
@@ -265,10 +272,14 @@ class Follower(Sessions, ABC):
         verifier = self.verifier
         sent = None if stored.sent is None else self.sent_digest(actors)
         is_identical = result == stored.result and sent == stored.sent and changed == stored.actors
-        if is_identical and not (stored.state or stored.other_results):  # the common case
-            if info.is_user_code:
-                verifier.record_call(actors, info.names)
-            return result
+        if is_identical and not (stored.other_results or stored.had_large_trial):  # the two common cases
+            if not stored.state:
+                if info.is_user_code:
+                    verifier.record_call(actors, info.names)
+                return result
+            if not verifier.differences and self.digest_or_zero(actors, bool(stored.actors)) == stored.state:
+                verifier.forget_calls(actors)
+                return result
         info.large_trials += stored.had_large_trial
         digest = partial(self.state_digest, actors, bool(stored.actors))
         others = [actor for actor in changed if actor not in actors] if stored.format else ()
@@ -332,7 +343,7 @@ class Follower(Sessions, ABC):
         self.verifier.begin_digest(actor, self._slot)
         if not self._begin_background_digest(audit, measures_size=False):
             with old_array_digests() if self.format < FORMAT_WITH_CALLS else nullcontext():
-                own = state_digest(partial(self.state_digest, (actor,), True))
+                own = self.digest_or_zero((actor,), True)
             self._deferred_digest = DeferredDigest(own, audit, self._slot, self.verifier.differences.get(actor))
 
     def _begin_comparison(self, comparison: Comparison) -> None:

@@ -18,7 +18,7 @@ from rayrdma.replication.executor.commands import COSTLY_CHECK_BYTES, Actors, Me
 from rayrdma.replication.executor.follower import Follower
 from rayrdma.replication.executor.follower_trials import Verdict
 from rayrdma.replication.serde.sets import has_own_set
-from rayrdma.replication.state_machine.outcomes import StateDigester, state_digest
+from rayrdma.replication.state_machine.outcomes import StateDigester
 from rayrdma.replication.state_machine.verifier import MethodNames
 
 REPEATED_TRIAL_BYTES = 8 << 20
@@ -71,7 +71,7 @@ class TryingFollower(Follower):
             trials.record_call(info, actors[0], self._slot)
 
         def copy_state() -> Verdict:
-            expected = cache(partial(state_digest, partial(self.state_digest, actors, False)))
+            expected = cache(partial(self.digest_or_zero, actors, False))
             return partial(self.copy_for_trial(info, actors[0], command), expected)
 
         result = trials.replay(info, copy_state, run) if trials is not None and is_tried else run()

@@ -7,7 +7,6 @@ A restore verifies commands exactly as a follower does: see `rayrdma.replication
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
 from typing import NamedTuple
 
 import msgspec
@@ -18,7 +17,6 @@ from rayrdma.replication.consensus.entries import COMPARE, Audit, Batch, Command
 from rayrdma.replication.consensus.formats import UNNUMBERED, check_format, command_format
 from rayrdma.replication.consensus.outages import Outages
 from rayrdma.replication.executor.auditor import Auditor
-from rayrdma.replication.state_machine.outcomes import state_digest
 from rayrdma.version import DIGEST_FORMAT
 
 
@@ -96,7 +94,7 @@ class Replay:
         """Return the digest of each of the user's actors that has replayed calls since it last matched one."""
         sessions = self._sessions
         actors = filter(sessions.is_user_actor, sessions.verifier.undigested())
-        digests = {actor: state_digest(partial(sessions.state_digest, (actor,), True)) for actor in actors}
+        digests = {actor: sessions.digest_or_zero((actor,), True) for actor in actors}
         return {actor: digest for actor, digest in digests.items() if digest}
 
     def compare(self, digests: Mapping[str, int]) -> None:

@@ -6,6 +6,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
+from functools import partial
 from typing import Any
 
 from xxhash import xxh3_128_hexdigest
@@ -38,15 +39,13 @@ def has_plain_elements(array: Any) -> bool:
 def hashing_arrays(opener: Opener, meter: WorkMeter | None) -> Opener:
     """Return an opener that replaces the elements of a large array by their hash."""
     numpy = sys.modules.get("numpy")
-    if numpy is None or _IS_OLD.get():
-        return opener
+    return opener if numpy is None or _IS_OLD.get() else partial(_open_part, numpy, opener, meter)
 
-    def open_part(part: Any) -> tuple[str, Any]:
-        if type(part) is not numpy.ndarray or part.nbytes < MIN_HASHED_BYTES or not has_plain_elements(part):
-            return opener(part)
-        if meter is not None:
-            meter.total_ns += part.nbytes // BYTES_PER_NS
-        # Stored digests fix this hash. A collision could hide a divergence, but never selects a value.
-        return "array", [part.dtype, part.shape, xxh3_128_hexdigest(numpy.ascontiguousarray(part).data)]
 
-    return open_part
+def _open_part(numpy: Any, opener: Opener, meter: WorkMeter | None, part: Any) -> tuple[str, Any]:
+    if type(part) is not numpy.ndarray or part.nbytes < MIN_HASHED_BYTES or not has_plain_elements(part):
+        return opener(part)
+    if meter is not None:
+        meter.total_ns += part.nbytes // BYTES_PER_NS
+    # Stored digests fix this hash. A collision could hide a divergence, but never selects a value.
+    return "array", [part.dtype, part.shape, xxh3_128_hexdigest(numpy.ascontiguousarray(part).data)]

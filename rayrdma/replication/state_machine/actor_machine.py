@@ -12,7 +12,7 @@ the messages that methods have sent with ``rayrdma.send``, until a *dispatcher* 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from random import Random
@@ -647,15 +647,14 @@ def _unloadable(name: str, error: Exception) -> UsageError:
     )
 
 
-def _digest_with_cached(value: Any, names: Iterable[str], meter: WorkMeter | None = None) -> int:
+def _digest_with_cached(value: Any, names: Collection[str], meter: WorkMeter | None = None) -> int:
     """Return the digest of an instance, including these ``cached_property`` values, which commands may have changed."""
-    kept = frozenset(names)
+    opener = partial(_open_with_cached, value, frozenset(names)) if names else decompose_part
+    return digest(value, hashing_arrays(opener, meter), meter, opens_plain_parts=False)
 
-    def open_with_cached(part: Any) -> tuple[str, Any]:
-        return decompose_part(part, kept) if part is value else decompose_part(part)
 
-    opener = hashing_arrays(open_with_cached if kept else decompose_part, meter)
-    return digest(value, opener, meter, opens_plain_parts=False)
+def _open_with_cached(instance: Any, kept: frozenset[str], part: Any) -> tuple[str, Any]:
+    return decompose_part(part, kept) if part is instance else decompose_part(part)
 
 
 def lease_seconds_held(value: Any, moment: Moment) -> float:

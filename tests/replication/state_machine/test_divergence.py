@@ -55,7 +55,7 @@ def test_an_audit_names_every_method_since_the_last_digest():
     leader = LedActor(Account)
     leader.sessions.savepoint = lambda *call: None
     leader.ask("draw")
-    leader.sessions._is_tiny = lambda *_: False
+    leader.sessions._digest_if_tiny = lambda *_: 0
     leader.sessions._budget.available_ns = leader.sessions._budget.spare_ns = float("inf")
     for call in ("put", 1), ("clock",):
         leader.ask(*call)
