@@ -55,7 +55,7 @@ test-features: $(STAMP) ## run a live test of each feature, as CI does
 test-all: $(STAMP) ## run every suite; ALL=1 adds the longest tests in virtual machines
 	$(SUITES) $(if $(ALL),--all)
 
-test-tools: $(STAMP) ## install what some tests are skipped without: PyTorch, an S3 server, PostgreSQL, promtool and (as root) nftables
+test-tools: $(STAMP) ## install what some tests are skipped without: PyTorch, an S3 server, PostgreSQL, Redis, promtool and (as root) nftables
 	.ci/install-tools
 
 # The tests on the simulated world get processes of their own, because other tests leave real threads behind.

@@ -296,5 +296,6 @@ def test_a_tool_that_cannot_be_installed_is_named_and_fails_nothing(tmp_path: Pa
         create_stub(tmp_path / program, log=tmp_path / "log", succeeds_if="exit 1")
     done = run_ci_script("install-tools", tmp_path)
     assert done.returncode == 0
-    assert re.findall(r"tools: (\w+) could not be installed", done.stdout) == ["nft", "minio", "postgres", "PyTorch"]
+    missing = re.findall(r"tools: (\w+) could not be installed", done.stdout)
+    assert missing == ["nft", "minio", "postgres", "redis", "PyTorch"]
     assert "prometheus" not in (tmp_path / "log").read_text()
