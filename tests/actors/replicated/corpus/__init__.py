@@ -1,0 +1,1 @@
+"""Ordinary Python in methods, written from the guarantees and without sight of the list of calls known to repeat."""
