@@ -8,12 +8,12 @@ import threading
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from contextvars import ContextVar
-from types import BuiltinFunctionType, GetSetDescriptorType, MemberDescriptorType, SimpleNamespace
+from types import BuiltinFunctionType, GetSetDescriptorType, MappingProxyType, MemberDescriptorType, SimpleNamespace
 from typing import Any
 
 MAX_INLINE_ARRAY_BYTES = 4096
 """A random generator describes its state by a new array of up to this size. A larger one is watched as a part."""
-_ATOMS = frozenset((type(None), bool, int, str, bytes))
+_ATOMS = frozenset((type(None), bool, int, str, bytes, range))
 _STATELESS_PACKAGES = frozenset(("logging", "typing", "abc", "_abc"))
 
 
@@ -39,7 +39,7 @@ def has_native_state(value: Any) -> bool:
 def _is_hashed_by_value(value: Any) -> bool:
     """Return whether an object is hashed by its content, which by convention cannot change then."""
     method: object = type(value).__hash__
-    return method not in (None, object.__hash__) and not isinstance(value, ContextVar)
+    return method not in (None, object.__hash__) and not isinstance(value, ContextVar | MappingProxyType)
 
 
 class NativeState:

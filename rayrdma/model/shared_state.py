@@ -368,6 +368,8 @@ class SharedState:
         defaults = *(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()
         self._add(f"a default argument of {function.__qualname__}", *defaults)
         for variable, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
+            if variable == "__classdict__":  # Python 3.14 evaluates annotations in the class's namespace
+                continue
             with suppress(ValueError):  # the variable has no value
                 read, assign = partial(getattr, cell, "cell_contents"), partial(setattr, cell, "cell_contents")
                 self._visit_place(

@@ -17,7 +17,7 @@ PLAIN_CONTAINERS = list, dict, set, deque, defaultdict
 WRITING_METHODS = frozenset(
     {"__init__", "__setitem__", "__delitem__", "__iadd__", "__imul__", "__ior__", "__iand__", "__isub__", "__ixor__"}
     | {"append", "appendleft", "extend", "extendleft", "insert", "pop", "popleft", "popitem", "remove", "clear"}
-    | {"sort", "reverse", "rotate", "setdefault", "update", "add", "discard"}
+    | {"sort", "reverse", "rotate", "setdefault", "update", "add", "discard", "__missing__"}
     | {"difference_update", "intersection_update", "symmetric_difference_update"}
 )
 _CLASS_OFFSET = object.__basicsize__ - ctypes.sizeof(ctypes.c_void_p)  # the last field of every object's header

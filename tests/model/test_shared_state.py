@@ -26,6 +26,7 @@ from rayrdma.model.errors import ProtocolError
 from rayrdma.model.shared_state import SharedState, shared_state_of
 from tests.model import hand  # noqa: F401  a module that is first imported in a run has its own test
 
+pytestmark = pytest.mark.filterwarnings("ignore:Pickle, copy, and deepcopy support will be removed from itertools")
 SEEN = {"inner": []}
 TOTAL = 0
 TABLE = {"v0": [1, 2]}
