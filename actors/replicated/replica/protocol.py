@@ -230,10 +230,13 @@ class ReplicaProtocol(Protocol):
         if self.replica.leader is not None:
             type(self).on_diverged_leader(difference)
 
-    def _restart_to_check(self, method: str) -> None:
-        if method not in self.checked_methods:
-            self.checked_methods.add(method)
-            self._restart("roll a call back")
+    def _restart_to_check(self, method: str, after_batch: bool) -> bool:
+        if method in self.checked_methods:
+            return False
+        self.checked_methods.add(method)
+        restart = partial(self._restart, "roll a call back")
+        self.replica.state.after_next_commit(restart, is_first=True) if after_batch else restart()
+        return True
 
     def _restart(self, purpose: str) -> None:
         type(self).fail(error := ExecutionLost(f"the replica restarted, so that it can {purpose}"))

@@ -162,9 +162,12 @@ class ReplicaState:
             return callback()
         self.after_next_commit(callback)
 
-    def after_next_commit(self, callback: Callable[[], None]) -> None:
-        """Call ``callback`` when the next slot has been applied, before any client gets a result from it."""
-        self._after_commit.append(callback)
+    def after_next_commit(self, callback: Callable[[], None], is_first: bool = False) -> None:
+        """Call ``callback`` when the next slot has been applied, before any client gets a result from it.
+
+        With ``is_first``, it precedes the others, so that it can keep them from copying the state by raising.
+        """
+        self._after_commit.insert(0 if is_first else len(self._after_commit), callback)
 
     def when_visible(self, callback: Callable[[bool], None]) -> None:
         """Call ``callback(True)`` once everything that the leader has executed so far may be revealed to clients.

@@ -91,8 +91,8 @@ class Host(NamedTuple):
         new_watch: creates what watches the commands that this replica executes first; None if nothing does.
         new_blob: turns the large parts of results, states and batches into blobs.
         is_leader: returns whether this replica leads.
-        restart_to_check: adds a method's name to ``checked_methods``, and raises, so that this replica restarts and
-            loses what it has not committed. It does nothing if the name is there already.
+        restart_to_check: adds a method's name to ``checked_methods``, and restarts this replica: at once, or when the
+            batch that it is executing is decided. It returns False, and does nothing, if the name is there already.
         restart: raises, so that this replica restarts and replays the log. If it returns, the leader serves anyway.
         checked_methods: the methods whose calls are all checked. If there are any, the state machine keeps its history.
         end_threads: takes threads and instances, and ends the threads that keep referring to one of those.
@@ -112,7 +112,7 @@ class Host(NamedTuple):
     new_watch: Callable[[Execution], Watch] | None = None
     new_blob: NewBlob | None = None
     is_leader: Callable[[], bool] = bool
-    restart_to_check: Callable[[str], None] = lambda method: None
+    restart_to_check: Callable[[str, bool], bool] = lambda method, after_batch: False
     restart: Callable[[], None] = lambda: None
     checked_methods: Collection[str] = ()
     end_threads: Callable[[list[Any], Iterable[Any]], StrayThreads] = lambda threads, instances: StrayThreads.NONE

@@ -72,6 +72,7 @@ from rayrdma.replication.executor.commands import (
     MethodInfo,
     Replaced,
     describe_copying,
+    not_executed,
     refusal,
     refusal_after_io,
 )
@@ -79,6 +80,7 @@ from rayrdma.replication.executor.savepoint import Savepoint
 from rayrdma.replication.executor.trial import TRIAL_DIFFERS
 from rayrdma.replication.serde.calls import NO_ARGUMENTS, error_in, pack, pack_exception
 from rayrdma.replication.serde.sets import has_own_set
+from rayrdma.replication.serde.values import check_copyable
 from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES
 from rayrdma.replication.state_machine.execution import THREAD_REMEDY, StrayThreads
 from rayrdma.replication.state_machine.outcomes import outcome_of, with_all_results
@@ -230,7 +232,7 @@ class Executor(Auditor):
         if moment.clock_jumps and outcome is not None and not outcome.new_state:
             outcome = replace(outcome, clock_jumps=tuple(moment.clock_jumps))
         if self._execution.call_news:
-            self.ends_batch = any(news.is_release for _, news in self._execution.call_news)  # O4
+            self.ends_batch |= any(news.is_release for _, news in self._execution.call_news)  # O4
         if self._execution.has_started_calls:  # a failover during the next command must not repeat these calls too
             self._execution.has_started_calls = False
             self.ends_batch = True
@@ -345,13 +347,24 @@ class Executor(Auditor):
             raise
 
     def _refuse_outside_change(self, attempt: Attempt, savepoint: Savepoint[Any] | None) -> None:
-        if savepoint is not None:
-            savepoint.roll_back()
-        elif attempt.info.method != TRANSACTION:  # that has raised before its commit, and so was rolled back
-            self._host.restart_to_check(attempt.info.method)
-            raise AssertionError("E8: a checked method has a savepoint")
+        if attempt.info.method != TRANSACTION:  # that has raised before its commit, and so was rolled back
+            is_undone = self._undo(attempt.info, savepoint)
+            assert is_undone, "E8: a checked method has a savepoint"
         label = self.call_label(attempt.info, attempt.actors)
         raise refusal(UsageError(f"{label} {NOT_EXECUTED}, because it changes {attempt.outside_change}"))
+
+    def _undo(self, info: MethodInfo, savepoint: Savepoint[Any] | None) -> bool:
+        """Undo the call that has just run, which the caller must then refuse. Return False if that is impossible.
+
+        Without a savepoint, this replica restarts. It logs the refusal first, or a retry would repeat the call's I/O.
+        """
+        if savepoint is not None:
+            savepoint.roll_back()
+        elif self._host.restart_to_check(info.method, True):
+            self.ends_batch = True
+        else:
+            return False
+        return True
 
     def _try(self, attempt: Attempt, savepoint: Savepoint[Any]) -> None:
         """Repeat a sampled call on a copy, unless that would repeat an effect, or the call has made it costly."""
@@ -397,13 +410,21 @@ class Executor(Auditor):
             actors = participants or attempt.actors
             state = self._log_state(actors)
             if by_state and self.is_uncopyable(actors):  # every replay would repeat the call's effects
-                self._host.restart_to_check(info.method)
+                self._refuse_uncopyable(info, actors)
             if state:
                 self._record_copy(info, len(state))
                 return Outcome(
                     attempt.result, clock_ns=clock_ns, actors=participants, new_state=state, findings=findings
                 )
         return self._outcome_for_replay(attempt, participants, findings)
+
+    def _refuse_uncopyable(self, info: MethodInfo, actors: Actors) -> None:
+        for instance in map(self.instance_of, actors):
+            try:
+                check_copyable(instance)
+            except UsageError as error:
+                if self._undo(info, None):
+                    raise refusal_after_io(not_executed(type(instance), info.method, error)) from None
 
     def _outcome_for_replay(
         self, attempt: Attempt, participants: Actors, findings: tuple[Finding, ...]
@@ -443,11 +464,9 @@ class Executor(Auditor):
         if strays is StrayThreads.NONE:
             return
         if strays is StrayThreads.ENDED:
-            if savepoint is not None:
-                savepoint.roll_back()
+            if self._undo(info, savepoint):
                 raise refusal(UsageError(f"{self.call_label(info, actors)} was rolled back, because {LEFT_THREAD}"))
-            self._host.restart_to_check(info.method)
-            # That has returned, so this kind of command never has a savepoint.
+            # The method is checked already, so this kind of command never has a savepoint.
             self._host.warn(f"a thread of {self.call_label(info, actors)} was ended, because {LEFT_THREAD}")
         self._needs_state = True  # a replay would not wait for the thread
 

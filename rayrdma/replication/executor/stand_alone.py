@@ -252,7 +252,7 @@ class StandAloneExecutor(Executor):
         snapshot = self.machine.snapshot_with_history(self.machine.version)
         # Most actors never need a history, so a replica only now builds one, by replaying its log.
         if not snapshot:
-            self._host.restart_to_check("")
+            self._host.restart_to_check("", False)
         return snapshot
 
     def _on_new_state(self) -> None:

@@ -101,6 +101,13 @@ class Worker:
         self.lock = (each for each in ()) if is_spoilt else None
         return descriptor and self.act(descriptor)
 
+    def share(self, is_shared, descriptor=None):
+        return is_shared and (self.act("keep"), self.act(descriptor))
+
+
+class PoolWorker(Worker):
+    draw_later = None
+
 
 @pytest.fixture
 def file(tmp_path):
@@ -166,14 +173,17 @@ def test_an_effect_happens_once_with_only_one_replica_left(replicas, file):
 
 
 @pytest.mark.world
-def test_an_unknown_call_that_leaves_a_state_that_cannot_be_copied_is_refused(file):
+@pytest.mark.parametrize("pool", [None, "pool"])
+@pytest.mark.parametrize(
+    ("method", "reason"), [("spoil", r"Worker\.lock cannot be copied.*; create it"), ("share", "the global seen")]
+)
+def test_an_unknown_call_that_is_refused_without_a_savepoint_runs_once(method, reason, pool, file):
     with SimulatedCluster() as cluster:
-        actor = rayrdma.replicated(Worker).remote()
+        actor = rayrdma.replicated(pool=pool)(PoolWorker if pool else Worker).remote()
         for _ in range(5):  # so that the next call is not due
-            actor.spoil(False)
-        with pytest.raises(
-            rayrdma.RayrdmaError, match=r"Worker\.lock cannot be copied.*; create it.*except for its I/O"
-        ):
-            actor.spoil(True, file)
+            getattr(actor, method)(False)
+        with pytest.raises(rayrdma.RayrdmaError, match=f"{reason}.*except for its I/O"):
+            getattr(actor, method)(True, file)
+        assert (actor.act(""), os.fstat(file).st_size) == (1, 1)
         cluster.kill_leader(actor)
-        assert actor.act("") == 1
+        assert actor.act("") == 2
