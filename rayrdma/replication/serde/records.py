@@ -39,6 +39,7 @@ from rayrdma.replication.serde.enum_members import replays_a_release
 from rayrdma.replication.serde.references import IS_NEW_CALL, RECEIVER
 from rayrdma.replication.serde.registered import has_serializer
 from rayrdma.replication.serde.script_classes import UPDATE_RECEIVER, Misfit, positional_fields
+from rayrdma.replication.serde.structs import has_post_init, new_struct
 
 Names: TypeAlias = tuple[str, ...]
 _RECORD_MARKS = "__dataclass_fields__", "__attrs_attrs__", "__pydantic_fields__"
@@ -87,7 +88,7 @@ def _pickles_itself(cls: type) -> bool:
 @lru_cache(maxsize=1024)
 def _positions(cls: type) -> Names:
     if issubclass(cls, Struct):
-        return () if cls.__dictoffset__ else cls.__struct_fields__
+        return () if cls.__dictoffset__ and not has_post_init(cls) else cls.__struct_fields__
     return () if issubclass(cls, Enum) else positional_fields(cls)
 
 
@@ -100,8 +101,12 @@ def _numbered_members(annotations: Iterable[Any]) -> Iterator[Enum]:
 
 def _reduce_tuple(names: Names, part: Any) -> Any:
     if isinstance(part, Struct):
-        return new_record, (type(part), names, *(getattr(part, name) for name in names))
+        return new_record, (type(part), names, *(getattr(part, name) for name in names)), _dict_of(part)
     return new_record, (type(part), names, *part), part.__getstate__()
+
+
+def _dict_of(part: Struct) -> dict[str, Any] | None:
+    return getattr(part, "__dict__", None) or None
 
 
 def _reduce_slots(names: Names, part: Any) -> Any:
@@ -122,6 +127,8 @@ def new_record(cls: Any, names: Names, *values: Any) -> Any:
     if issubclass(cls, tuple) and getattr(cls, "_fields", names) == names:
         return cls.__new__(cls, *values)
     named = _by_current_names(cls, names, values)
+    if has_post_init(cls):
+        return new_struct(cls, named)
     try:
         return cls(**named)
     except TypeError as error:

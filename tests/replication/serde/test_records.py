@@ -5,6 +5,7 @@ import dataclasses
 import sys
 
 import attrs
+import msgspec
 import pytest
 
 import rayrdma
@@ -112,3 +113,45 @@ def test_an_actor_refuses_a_slot_that_it_would_drop(release):
     context.run(IS_NEW_CALL.set, True)
     with pytest.raises(AttributeError, match="Item has no field weight"):
         context.run(load_received, packed)
+
+
+class Price(msgspec.Struct, frozen=True):
+    cents: int
+
+    def __post_init__(self):
+        msgspec.structs.force_setattr(self, "cents", 100 * self.cents)
+
+
+class Parsed(msgspec.Struct, dict=True, kw_only=True):
+    words: object
+
+    def __post_init__(self):
+        self.text, self.words = self.words, self.words.split()
+
+
+@pytest.mark.parametrize("pool", [None, "pool"])
+def test_a_copy_of_a_struct_does_not_repeat_its_post_init(pool):
+    with SimulatedCluster() as cluster:
+        items = rayrdma.replicated(list).options(name="items", pool=pool).remote([Price(1)])
+        items.extend([Price(5), Parsed(words="a b")])
+        cluster.restart()
+        first, second, parsed = items.copy()
+        assert (first.cents, second.cents, parsed.words, parsed.text) == (100, 500, ["a", "b"], "a b")
+
+
+def test_a_struct_gets_the_default_of_a_new_field_unless_its_post_init_uses_it(monkeypatch):
+    def define(post_init, *fields):
+        namespace = {"__post_init__": post_init}
+        cls = msgspec.defstruct("Item", ["size", *fields], module=__name__, namespace=namespace)
+        monkeypatch.setattr(sys.modules[__name__], "Item", cls, raising=False)
+        return cls
+
+    def double(self):
+        self.size *= 2
+
+    packed = pack([define(double)(5)])
+    define(double, ("tags", list, []), ("weight", int, 9))
+    assert msgspec.structs.astuple(load_received(packed)[0][0]) == (10, [], 9)
+    define(lambda self: setattr(self, "weight", self.size), ("weight", int, 9))
+    with pytest.raises(AttributeError, match="lacks weight, which __post_init__ uses"):
+        load_received(packed)
