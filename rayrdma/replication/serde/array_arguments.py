@@ -13,6 +13,7 @@ from rayrdma.replication.blobs.pickles import Unpickler
 from rayrdma.replication.serde.arrow import is_arrow_array, reduce_arrow_array
 from rayrdma.replication.serde.finalizers import DISARMED_CLASSES, reduce_disarmed
 from rayrdma.replication.serde.payloads import MIN_PAYLOAD_BYTES
+from rayrdma.replication.serde.records import is_record, reduce_sent_model
 from rayrdma.replication.serde.references import RAY_REDUCERS, ray_reducer
 from rayrdma.replication.serde.refusals import LosesDetail
 from rayrdma.replication.serde.registered import has_serializer, reduce_sent
@@ -51,6 +52,8 @@ def _reducer_of(kind: type, copies_arrays: bool, ray_reducers: int) -> Callable[
         return _reduce_array if copies_arrays else None
     if kind is getattr(sys.modules.get("torch"), "Tensor", None):
         return _reduce_tensor
+    if hasattr(kind, "model_fields_set") and is_record(kind):
+        return reduce_sent_model
     return reduce_arrow_array if is_arrow_array(kind) else ray_reducer(kind)
 
 

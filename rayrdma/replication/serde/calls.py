@@ -19,6 +19,7 @@ from rayrdma.replication.blobs.bundle import as_bundle, is_bundle
 from rayrdma.replication.serde.added_fields import hashed_without
 from rayrdma.replication.serde.array_arguments import ARGUMENT_REDUCERS
 from rayrdma.replication.serde.payloads import mentions, ranges_without_payloads
+from rayrdma.replication.serde.records import repacking
 from rayrdma.replication.serde.script_classes import CLASS_BY_VALUE, Misfit
 from rayrdma.replication.serde.tracebacks import attach_traceback, error_text, format_traceback, shortened
 from rayrdma.replication.serde.values import MSGPACK_TYPES, PICKLE_PREFIX, PICKLE_PREFIXES, dump, load, load_received
@@ -180,6 +181,7 @@ def small_object_bytes(data: bytes) -> int:
     return sum(stop - start for start, stop in ranges_without_payloads(data)) if data[:1] == PICKLE_PREFIX else 0
 
 
+@repacking()
 def pack_with_result(arguments: tuple[Sequence[Any], dict[str, Any]], result: Any, kind: type) -> bytes:
     """Pack the arguments of a message's ``then`` callback, adding the message's result or exception as the last one."""
     args, kwargs = arguments

@@ -6,7 +6,7 @@ the calls of older jobs are loaded without their old classes, so each pickle mus
 * A record that Python pickles by position is pickled with the names of its fields.
 * A pydantic model that holds the numbers of Enum members is pickled with those members.
 * An attrs class with slots is pickled so that its loading notices a renamed field.
-* A record that arrives without a field gets its default.
+* A record that arrives without a field gets its default, unless a pydantic model has lacked it at its sender too.
 """
 
 from __future__ import annotations
@@ -15,6 +15,9 @@ import copyreg
 import pickle
 import sys
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
+from copy import copy
 from enum import Enum
 from functools import lru_cache, partial
 from inspect import getattr_static
@@ -35,7 +38,7 @@ from rayrdma.replication.serde.declared import (
     values_of,
 )
 from rayrdma.replication.serde.digest import HEAP_TYPE_FLAG, PICKLE_HOOKS, cached_property_names, digest
-from rayrdma.replication.serde.enum_members import replays_a_release
+from rayrdma.replication.serde.enum_members import RUNNING_METHOD, replays_a_release
 from rayrdma.replication.serde.references import IS_NEW_CALL, RECEIVER
 from rayrdma.replication.serde.registered import has_serializer
 from rayrdma.replication.serde.script_classes import UPDATE_RECEIVER, Misfit, positional_fields
@@ -44,6 +47,9 @@ from rayrdma.replication.serde.structs import has_post_init, new_struct
 Names: TypeAlias = tuple[str, ...]
 _RECORD_MARKS = "__dataclass_fields__", "__attrs_attrs__", "__pydantic_fields__"
 _RECORD_LIBRARIES = "builtins", "collections", "dataclasses", "attr", "pydantic", "msgspec"
+_EXCLUDED = "excluded "
+"""Precedes a field's name in ``model_fields_set`` from the sender to the receiver. Stored pickles contain it."""
+_is_repacking = ContextVar("whether values are pickled that were loaded without their defaults", default=False)
 
 
 def reduce_record(part: Any) -> Any:
@@ -120,6 +126,37 @@ def _reduce_attrs(part: Any) -> Any:
 def _reduce_model(numbers: tuple[Any, ...], part: Any) -> Any:
     function, arguments, state, *_ = part.__reduce_ex__(pickle.HIGHEST_PROTOCOL)
     return function, arguments, (numbers, state), None, None, set_model_state
+
+
+def reduce_sent_model(part: Any) -> Any:
+    """Reduce a pydantic model so that the receiver does not fill in a field that it lacks on purpose."""
+    cls: Any = type(part)
+    if cls.__pydantic_fields__.keys() <= vars(part).keys() or _is_repacking.get() or replays_a_release():
+        return NotImplemented
+    # A primitive fills in nothing, so its items may just be older than their class.
+    context = RUNNING_METHOD.get(None)
+    if cls in copyreg.dispatch_table or (context is not None and is_primitive(type(context.value))):
+        return NotImplemented
+    marked = copy(part)
+    missing = (cls.__pydantic_fields__.keys() & _expected_fields(cls).keys()) - vars(part).keys()
+    marked.model_fields_set.update(_EXCLUDED + name for name in missing)
+    reduced = reduce_record(marked)
+    return marked.__reduce_ex__(pickle.HIGHEST_PROTOCOL) if reduced is NotImplemented else reduced
+
+
+@contextmanager
+def repacking() -> Iterator[None]:
+    """Leave it to the receiver to fill in the fields that the models which are pickled in this block lack."""
+    token = _is_repacking.set(True)
+    try:
+        yield
+    finally:
+        _is_repacking.reset(token)
+
+
+def is_primitive(cls: type) -> bool:
+    """Return whether an actor's class is that of a primitive."""
+    return cls.__module__.startswith("rayrdma.")
 
 
 def new_record(cls: Any, names: Names, *values: Any) -> Any:
@@ -296,6 +333,9 @@ def fill_fields(parts: Iterable[Any]) -> None:
         present = values_of(part)
         for name in [name for name in expected if name not in present]:
             attribute = expected[name]
+            if _EXCLUDED + name in present.get("__pydantic_fields_set__", ()):
+                part.model_fields_set.remove(_EXCLUDED + name)
+                continue
             if attribute.default is None or not attribute.is_certain:
                 reason = f"which {attribute.setter} sets"
             elif unknown := [each for each in present if not (hasattr(cls, each) or each in declared_attributes(cls))]:

@@ -29,7 +29,7 @@ from rayrdma.replication.serde.pandas_objects import is_pandas
 from rayrdma.replication.serde.paths import named_parts
 from rayrdma.replication.serde.payloads import mentions
 from rayrdma.replication.serde.pickling import Pickler, Reducers, dumps, load_keeping_classes, recreate_exception
-from rayrdma.replication.serde.records import RecordUnpickler, fill_fields
+from rayrdma.replication.serde.records import RecordUnpickler, fill_fields, is_primitive
 from rayrdma.replication.serde.references import RECEIVER
 from rayrdma.replication.serde.refusals import CannotKeep
 from rayrdma.replication.serde.script_classes import CLASS_BY_VALUE, ReceivingUnpickler
@@ -136,8 +136,7 @@ def load_received(data: bytes, kind: type | None = None) -> Any:
 
 def _fills(kind: type | None) -> bool:
     # A primitive only passes its items on, and its release may be older than both the sender's and the reader's.
-    is_primitive = kind is not None and kind.__module__.startswith("rayrdma.")
-    return not (is_primitive or replays_a_release())
+    return not ((kind is not None and is_primitive(kind)) or replays_a_release())
 
 
 def load_own(data: bytes) -> Any:

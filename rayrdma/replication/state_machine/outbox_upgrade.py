@@ -16,7 +16,7 @@ from rayrdma.replication.blobs.pickles import without_buffers
 from rayrdma.replication.serde.array_arguments import ARGUMENT_REDUCERS
 from rayrdma.replication.serde.calls import Raised, may_import
 from rayrdma.replication.serde.conversion import members_in, missing_field_error, parts_of, with_classes_of
-from rayrdma.replication.serde.records import fill_fields
+from rayrdma.replication.serde.records import fill_fields, repacking
 from rayrdma.replication.serde.values import dump, load
 from rayrdma.replication.state_machine.context import current_context
 from rayrdma.replication.state_machine.outbox import Outbox
@@ -153,6 +153,7 @@ def _is_loadable(message: Message) -> bool:
     return True
 
 
+@repacking()
 def for_current_version(message: Message, kind: type) -> Message:
     """Return a message from an actor to itself, rewritten to use the classes of the actor's current version.
 

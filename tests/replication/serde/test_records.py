@@ -6,12 +6,13 @@ import sys
 
 import attrs
 import msgspec
+import pydantic
 import pytest
 
 import rayrdma
-from rayrdma.replication.serde.calls import pack
+from rayrdma.replication.serde.calls import pack, pack_with_result
 from rayrdma.replication.serde.references import IS_NEW_CALL
-from rayrdma.replication.serde.values import load_received
+from rayrdma.replication.serde.values import load, load_received
 from rayrdma.testing import SimulatedCluster
 
 pytestmark = pytest.mark.versions  # constructors are read from bytecode
@@ -155,3 +156,36 @@ def test_a_struct_gets_the_default_of_a_new_field_unless_its_post_init_uses_it(m
     define(lambda self: setattr(self, "weight", self.size), ("weight", int, 9))
     with pytest.raises(AttributeError, match="lacks weight, which __post_init__ uses"):
         load_received(packed)
+
+
+class User(pydantic.BaseModel):
+    name: str
+    role: str = "admin"
+
+
+@pytest.mark.filterwarnings("ignore:The `copy` method is deprecated")
+def test_a_field_that_the_sender_has_excluded_gets_no_default():
+    sent = User(name="ada", role="guest").copy(exclude={"role"})
+    with SimulatedCluster() as cluster:
+        users, entries = rayrdma.replicated(list).options(name="users").remote(), rayrdma.Dict("entries")
+        users.append(sent)
+        entries["ada"] = sent
+        cluster.restart()
+        for user in sent, users.pop(), entries["ada"]:
+            assert (vars(user), user.model_fields_set) == ({"name": "ada"}, {"name"})
+
+
+def test_a_model_in_a_primitive_gets_the_default_of_a_new_field(monkeypatch):
+    with SimulatedCluster() as cluster:
+        entries = rayrdma.Dict("entries")
+        entries["ada"] = User(name="ada")
+        newer = pydantic.create_model("User", __module__=__name__, name=str, role=str, age=(int, 9))
+        monkeypatch.setattr(sys.modules[__name__], "User", newer)
+        cluster.restart()
+        assert entries["ada"].age == 9
+
+
+def test_an_older_model_in_the_arguments_of_a_callback_gets_its_default():
+    older = load(pack([User(name="ada")]))
+    del vars(older[0][0])["role"]
+    assert load_received(pack_with_result(older, None, list))[0][0].role == "admin"
