@@ -83,11 +83,13 @@ class CallRouter:
         resolve: returns the actor's current location, given the one that has failed, its error and a timeout.
     Attributes:
         ref: the actor's last known location.
+        load_result: turns a packed result into what a call returns. A proxy replaces it.
     """
 
     def __init__(self, ref: ActorRef, resolve: Callable[[ActorRef, Exception, float | None], ActorRef]) -> None:
         self.ref = ref
         self._resolve = resolve
+        self.load_result: Callable[[bytes], Any] = unpack
         self._last_used = -math.inf  # the monotonic time of the last probe of, or command to, a stored actor
 
     @cached_property
@@ -169,11 +171,11 @@ class CallRouter:
             if nested:
                 arguments = with_nested_values(arguments, nested, deadline)
                 timeout = seconds_until(deadline)
-            return result(callers.call(method + ref.method_suffix, arguments, reads, timeout, stale))
+            return result(callers.call(method + ref.method_suffix, arguments, reads, timeout, stale), self.load_result)
         except CallSuspended as suspended:
             ticket = suspended.ticket
         submit = CallRouter(ref, self._resolve)._submit_tick
-        return wait_for_result(ticket, ref.wait, submit, seconds_until(deadline), CALL_ID in kwargs)
+        return wait_for_result(ticket, ref.wait, submit, seconds_until(deadline), CALL_ID in kwargs, self.load_result)
 
     def _submit_tick(self, tick: Tick, timeout: float) -> None:
         self.call_once(TICK, tick.args, {}, timeout, False)
@@ -198,10 +200,10 @@ class CallRouter:
                 session.abandon(response)
                 raise
             try:
-                return result(response.result())
+                return result(response.result(), self.load_result)
             except CallSuspended as suspended:
                 ticket = suspended.ticket
-            return unpack(await collect_result(ref, ticket))
+            return self.load_result(await collect_result(ref, ticket))
 
         if stale:
             args, kwargs = await fetch_arguments_async(args, kwargs)
@@ -213,12 +215,14 @@ class CallRouter:
         """Make a call whose arguments contain ObjectRefs. The queue holds later calls back while it fetches those."""
         call = self._queue.submit(self.ref, method, args, kwargs, self._find_again, has_hooks=False)
         try:
-            return await DirectObjectRef(call)
+            value = await DirectObjectRef(call)
         except asyncio.CancelledError:
             sender.cancel(call)
             raise
         except RayTaskError as error:
             raise error.cause from None
+        assert isinstance(call.outcome, bytes)
+        return value if self.load_result is unpack else self.load_result(call.outcome)
 
     async def _wait_until_sendable(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Arguments:
         """Wait for this handle's ``.remote()`` calls, and return the arguments' values. Later calls wait too."""
@@ -355,6 +359,7 @@ class CallRouter:
                 # This router keeps the old location, because otherwise its next calls would overtake those in flight.
                 router = CallRouter(found, self._resolve)
                 router._order = self._order
+                router.load_result = self.load_result
                 # `setdefault` is atomic, so all threads get the same second router.
                 router = vars(self).setdefault("_successor", router)
             elif self.ref is ref:

@@ -26,13 +26,14 @@ from rayrdma.actors.replicated.common.fork_hooks import forks
 from rayrdma.actors.replicated.common.ray_tasks import ray_method
 from rayrdma.actors.replicated.common.scheduler import Job
 from rayrdma.actors.replicated.directory.killing import end_actor, restart_actor
+from rayrdma.actors.replicated.directory.proxy_values import keep_packed, load_arguments, packing_arguments
 from rayrdma.actors.replicated.directory.recovery import router_for
 from rayrdma.actors.replicated.hosting.reservation import environment_options
 from rayrdma.actors.replicated.persistence.pool_replay import is_stored
 from rayrdma.actors.replicated.spec.names import NAMESPACE_SEPARATOR
 from rayrdma.process_state import per_process
 from rayrdma.replication.coroutines.call_table import MAX_SUSPENDED_CALLS
-from rayrdma.replication.serde.calls import make_portable, portable_value
+from rayrdma.replication.serde.calls import make_portable
 from rayrdma.replication.state_machine.context import forbid_call_in_method
 from rayrdma.storage.journal import Moved
 
@@ -50,6 +51,7 @@ class Proxy:
 
     def __init__(self, ref: ActorRef) -> None:
         self._rayrdma_router = router_for(ref)
+        self._rayrdma_router.load_result = keep_packed
         ray_private.replace(ray_private.HAS_WARNED_OF_BLOCKING, True)
         job = Job(ref.spec.origin, "stop check of a proxy", self._rayrdma_exit_if_stopped, STOP_CHECK_INTERVAL_S)
         job.run_in(STOP_CHECK_INTERVAL_S)
@@ -76,20 +78,21 @@ class Proxy:
 def _forwarder(method: str, num_returns: int, is_async: bool) -> Callable[..., Any]:
     async def forward_async(self: Proxy, /, *args: Any, **kwargs: Any) -> Any:
         try:
-            return portable_value(await self._rayrdma_router.call_async(method, args, kwargs, False))
+            return await self._rayrdma_router.call_async(method, *load_arguments(args, kwargs), False)
         except Exception as error:
             make_portable(error)
             raise
 
     def forward_sync(self: Proxy, /, *args: Any, **kwargs: Any) -> Any:
         try:
-            return portable_value(self._rayrdma_router.call(method, args, kwargs, None, False))
+            return self._rayrdma_router.call(method, *load_arguments(args, kwargs), None, False)
         except Exception as error:
             make_portable(error)
             raise
 
     forward: Callable[..., Any] = forward_async if is_async else forward_sync
     forward.__name__ = forward.__qualname__ = method
+    vars(forward)["__ray_invocation_decorator__"] = packing_arguments
     return forward if num_returns == 1 else ray_method(num_returns=num_returns)(forward)
 
 

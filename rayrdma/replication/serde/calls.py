@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import pickle
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -20,7 +20,7 @@ from rayrdma.replication.serde.added_fields import hashed_without
 from rayrdma.replication.serde.array_arguments import ARGUMENT_REDUCERS
 from rayrdma.replication.serde.payloads import mentions, ranges_without_payloads
 from rayrdma.replication.serde.records import repacking
-from rayrdma.replication.serde.script_classes import CLASS_BY_VALUE, Misfit
+from rayrdma.replication.serde.script_classes import Misfit
 from rayrdma.replication.serde.tracebacks import attach_traceback, error_text, format_traceback, shortened
 from rayrdma.replication.serde.values import MSGPACK_TYPES, PICKLE_PREFIX, PICKLE_PREFIXES, dump, load, load_received
 
@@ -140,33 +140,6 @@ def make_portable(error: BaseException, answer: object = None) -> None:
     with suppress(UsageError):  # if we cannot pickle it either, let Ray report the problem
         data = dump(error, "it")
         vars(error)["__reduce_ex__"] = lambda protocol: (unpack, (data,))
-
-
-class PortableResult:
-    """A packed result that only the caller unpacks. Ray's pickler would give its classes other identities.
-
-    Ray iterates over it if the call has ``num_returns``.
-    """
-
-    def __init__(self, packed: bytes) -> None:
-        self._packed = packed
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return unpack, (self._packed,)
-
-    def __len__(self) -> int:
-        return len(unpack(self._packed))
-
-    def __iter__(self) -> Iterator[PortableResult]:
-        return (PortableResult(dump(item, "the result")) for item in unpack(self._packed))
-
-
-def portable_value(value: Any) -> Any:
-    """Return what a Ray actor returns in place of a method's result."""
-    if type(value) in MSGPACK_TYPES:
-        return value
-    packed = dump(value, "the result")
-    return PortableResult(packed) if mentions(packed, CLASS_BY_VALUE) else value
 
 
 def may_import(data: bytes) -> bool:

@@ -308,7 +308,7 @@ class LogClient:
             self._nearest_client.close()
 
 
-def result(response: Any) -> Any:
+def result(response: Any, load: Callable[[bytes], Any] = unpack) -> Any:
     """Return the result that a response contains, or raise the exception that the actor's method raised.
 
     Raises:
@@ -316,7 +316,7 @@ def result(response: Any) -> Any:
         UsageError: the log rejected the request, for example because it was too large.
     """
     if isinstance(response, bytes):
-        return unpack(response)
+        return load(response)
     if isinstance(response, RequestRefused):
         raise UsageError(response.why)
     if isinstance(response, UnknownSession):

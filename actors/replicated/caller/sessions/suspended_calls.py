@@ -35,12 +35,14 @@ def wait_for_result(
     submit: Callable[[Tick, float], object],
     timeout: float | None,
     has_id: bool = False,
+    load: Callable[[bytes], Any] = unpack,
 ) -> Any:
     """Block until a suspended call has finished, and return its result. Cancel it after a timeout or an interrupt.
 
     Args:
         wait, submit: send a poll and a tick to the actor, each with a timeout.
         has_id: whether the call has a ``call_id``, so that the ticket stands only for this wait.
+        load: turns the packed result into the return value.
     """
     try:
         ((_, packed),) = result(wait(results_poll([ticket]), math.inf if timeout is None else timeout))
@@ -55,7 +57,7 @@ def wait_for_result(
                 outcome = "and continues; repeat it to wait again" if has_id else "so it was cancelled"
                 raise GetTimeoutError(f"the call was still waiting at its timeout, {outcome}") from None
             raise
-    return unpack(packed)
+    return load(packed)
 
 
 class ResultCollector:
