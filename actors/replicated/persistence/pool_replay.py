@@ -58,7 +58,7 @@ from rayrdma.replication.consensus.outages import downtime_ns
 from rayrdma.replication.lifecycle.replay import Replay
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass
 from rayrdma.replication.pools.pool_machine import EMPTY_POOL_SNAPSHOT, Pool
-from rayrdma.replication.serde.outside_resources import tolerating_resources
+from rayrdma.replication.serde.refusals import tolerating_resources
 from rayrdma.replication.state_machine.outcomes import ReplayDiffers, replay_remedy
 from rayrdma.replication.state_machine.snapshot_format import join_snapshot
 from rayrdma.steady_clock import monotonic

@@ -27,6 +27,8 @@ from rayrdma.model.regions import Record
 from rayrdma.replication.blobs.records import record_decoder
 from rayrdma.replication.consensus.formats import FORMAT_WITH_STEPS, UNNUMBERED, check_format, snapshot_format
 from rayrdma.replication.serde.early_pickles import EARLY_PICKLES, imitate
+from rayrdma.replication.serde.enum_members import FORMAT_WITH_NAMES
+from rayrdma.replication.serde.refusals import stop_tolerating
 from rayrdma.steady_clock import monotonic
 from rayrdma.storage.files import StorageFiles, open_storage_files, run_storage_steps
 from rayrdma.storage.journal import NO_CLAIM, SignOfLife, StoredState
@@ -119,6 +121,12 @@ class Snapshot(Record, frozen=True):
     def imitate_writer(self) -> None:
         """Make this process compute pickles and digests as the one did that wrote the snapshot."""
         imitate(self.early_pickles, predates_steps=snapshot_format(self.format, self.early_pickles) < FORMAT_WITH_STEPS)
+        if not self.predates_names():
+            stop_tolerating()
+
+    def predates_names(self) -> bool:
+        """Return whether a release up to 0.5.0 has written this snapshot."""
+        return snapshot_format(self.format, self.early_pickles) < FORMAT_WITH_NAMES
 
     def replays_differently(self) -> bool:
         """Return whether a replay of the stored calls must imitate the Python that has executed them."""

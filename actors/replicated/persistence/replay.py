@@ -48,9 +48,15 @@ from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.serde.decimal_settings import ActorDecimals
 from rayrdma.replication.serde.early_pickles import EARLY_PICKLES, imitate
 from rayrdma.replication.serde.finalizers import disarm
-from rayrdma.replication.serde.outside_resources import tolerating_resources
+from rayrdma.replication.serde.refusals import tolerating_resources
 from rayrdma.replication.serde.state import state_pieces
-from rayrdma.replication.serde.values import check_copyable, check_loads, find_copy_problem, load_snapshot
+from rayrdma.replication.serde.values import (
+    check_copyable,
+    check_loads,
+    find_copy_problem,
+    load_snapshot,
+    refusing_losses,
+)
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine
 from rayrdma.replication.state_machine.identity import identity_of
@@ -280,7 +286,8 @@ def _pickle_state(machine: ActorMachine) -> bytes:
     """Return the actor's pickled state. Raise UsageError, which names the attribute, if it cannot be copied."""
     begin_step(PICKLING_STEP, STEP_TIMEOUT_S)
     try:
-        state = check_no_foreign_code(join_pickle(state_pieces(machine.value), blob_in_heap))
+        with refusing_losses(machine.value):
+            state = check_no_foreign_code(join_pickle(state_pieces(machine.value), blob_in_heap))
     except Exception:
         check_copyable(machine.value)
         raise

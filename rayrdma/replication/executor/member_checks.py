@@ -192,6 +192,10 @@ class CheckedMember:
         member = self._member
         member.has_called_others = False
         error = None
+        if member.record.watched and not (member.was_pickled or member.history.commands):
+            # This reports the faults that the stored state already has, or the check would blame them on the call.
+            with suppress(UsageError), self._pool.pickling(member):
+                member.pickled()
         if member.unsaved_bytes or member.history.commands:
             try:
                 self._pool.pack(member, must_pickle=True)

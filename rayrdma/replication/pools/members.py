@@ -76,12 +76,13 @@ class Member(ExecutionUnit):
         running: whether one of the member's methods is executing.
         slow_calls: the number of consecutive slow calls that this replica has executed as the leader.
         has_called_others: whether a method has called another member since this flag was last cleared.
+        was_pickled: whether this process has pickled the user's values in the state.
     Raises:
         CodeUnavailable: this process cannot load the member's class or state.
     """
 
     slow_calls = 0
-    has_called_others = False
+    has_called_others = was_pickled = False
 
     def __init__(self, group: MemberGroup, record: MemberRecord, pooled: PooledClass, outbox: Outbox) -> None:
         super().__init__(None, group.is_interruptible)
@@ -149,6 +150,7 @@ class Member(ExecutionUnit):
         if not self.record.watched:
             return pack_state(self.value, new_blob=self.execution.new_blob)
         self.use_modules()
+        self.was_pickled = True
         return pack_loadable_state(self.value, self.execution.new_blob)
 
     def set_checkpoint(self, state: bytes) -> None:

@@ -5,7 +5,7 @@ added. A class that reduces itself to a call of its constructor loses whatever h
 
 The parts that such a constructor builds may refer to each other. If one differs from the original's, a copy therefore
 replaces them all, except globals and class attributes. That would be wrong for parts that are tied to their process,
-such as a connection and its flags, so loading such a copy warns instead, with the attribute's name.
+such as a connection and its flags, so loading such a copy reports the attribute as lost.
 
 Stored pickles refer to the two ``set_state_and_`` functions by name.
 """
@@ -27,7 +27,7 @@ from rayrdma.replication.serde.definitions import names_used_by
 from rayrdma.replication.serde.digest import decompose_part, digest, is_buffer
 from rayrdma.replication.serde.pickling import CloudPickler
 from rayrdma.replication.serde.plain_data import assigned_to_others, holds_plain_data, is_of_library
-from rayrdma.replication.serde.refusals import LosesDetail, warn_safely
+from rayrdma.replication.serde.refusals import LosesDetail, report_lost_part
 from rayrdma.replication.serde.state_parts import LOCK_TYPES
 
 _SCALAR_TYPES = type(None), bool, int, float, str, bytes
@@ -193,10 +193,11 @@ def set_state_and_changed_attributes(part: Any, both: tuple[Any, dict[str, Any]]
         vars(part).update({name: value for name, value in originals.items() if name not in shared})
     for name, original in expected.items():
         if original and _content_digest(vars(part).get(name), part) != original:
-            warn_safely(
+            message = (
                 f"{type(part).__name__}.{name} is not copied faithfully, because __reduce__ omits it, so a restart "
                 "resets it; return it from __reduce__, or define __getstate__ if that is intended"
             )
+            report_lost_part(message, message)
 
 
 def _is_shared(part: Any, name: str) -> bool:

@@ -15,6 +15,7 @@ from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.serde.definitions import is_importable
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.load_check import checked_pickle
+from rayrdma.replication.serde.refusals import collecting_losses
 from rayrdma.replication.serde.state import PICKLERS
 from rayrdma.replication.serde.values import check_copyable, dump_state, load, load_own
 
@@ -69,10 +70,10 @@ def pack_loadable_state(value: Any, new_blob: NewBlob | None = None) -> bytes:
 def pack_initial_state(value: Any) -> bytes:
     """Pickle a new actor's instance. Raise UsageError if it cannot be pickled, or if its copy differs."""
     state = pack_state(value, is_strict=True)
-    with suppress(Exception):
-        if digest(load_state(state, type(value), load_own)) == digest(value):
+    with suppress(Exception), collecting_losses() as losses:
+        if digest(load_state(state, type(value), load_own)) == digest(value) and not losses:
             return state
-    check_copyable(value)  # this slower check raises an error that names the attribute at fault
+    check_copyable(value, is_strict=True)  # this slower check raises an error that names the attribute at fault
     return state
 
 

@@ -13,12 +13,11 @@ from types import MethodType
 from typing import Any
 from weakref import WeakSet
 
-from rayrdma.model.errors import UsageError
 from rayrdma.process_state import per_process
 from rayrdma.replication.serde.digest import PICKLE_HOOKS
 from rayrdma.replication.serde.registered import has_serializer
 from rayrdma.replication.serde.state import PICKLED_TYPES
-from rayrdma.replication.serde.values import check_copyable
+from rayrdma.replication.serde.values import check_loads, refusing_losses
 
 _LOADING_HOOKS = PICKLE_HOOKS | {
     *("__new__", "__setstate__", "__getattr__", "__getattribute__", "__setattr__", "__hash__"),
@@ -34,16 +33,13 @@ def checked_pickle(value: Any, dump: Callable[[], bytes], load: Callable[[bytes]
     types: set[type] = set()
     token = PICKLED_TYPES.set(types)
     try:
-        state = dump()
+        with refusing_losses(value):
+            state = dump()
     finally:
         PICKLED_TYPES.reset(token)
     unproven = [kind for kind in types if kind not in _plain_types or has_serializer(kind)]
     if unproven:
-        try:
-            load(state)
-        except Exception as error:
-            check_copyable(value)
-            raise UsageError(f"{type(value).__name__} cannot be copied to other replicas: {error}") from error
+        check_loads(value, state, load)
         _plain_types.update(filter(_is_plain, unproven))
     return state
 

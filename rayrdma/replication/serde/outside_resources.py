@@ -8,36 +8,23 @@ from __future__ import annotations
 
 import mmap
 import weakref
-from collections.abc import Iterator, Set
-from contextlib import contextmanager
-from contextvars import ContextVar
+from collections.abc import Set
 from functools import cache
 from types import FunctionType
 from typing import Any
 
 from rayrdma.replication.blobs.blob import PrivateMapping
 from rayrdma.replication.serde.definitions import names_used_by
-from rayrdma.replication.serde.refusals import CannotKeep, LosesDetail, warn_safely
+from rayrdma.replication.serde.refusals import CannotKeep, LosesDetail, is_tolerated
 
 _DELETING_NAMES = {"rmtree"}, {"rmdir"}, {"unlink"}, {"os", "remove"}
 """A destructor that uses all the names of one of these sets deletes a file."""
 _MAP_TYPES = (mmap.mmap,)  # a simulation substitutes the module's attribute, but not the items of a tuple
 _OWNER_ADVICE = "store the path instead, as from tempfile.mkdtemp(), and delete it in a method"
-_is_tolerated = ContextVar("the state is being restored", default=False)
-
-
-@contextmanager
-def tolerating_resources() -> Iterator[None]:
-    """Only warn of such parts in the ``with`` block. Calls that a release has stored may create them."""
-    token = _is_tolerated.set(True)
-    try:
-        yield
-    finally:
-        _is_tolerated.reset(token)
 
 
 def _refusal(cause: str, advice: str) -> CannotKeep:
-    return (LosesDetail if _is_tolerated.get() else CannotKeep)(cause, advice)
+    return (LosesDetail if is_tolerated() else CannotKeep)(cause, advice)
 
 
 def check_not_mapped(array: Any) -> Any:
@@ -56,7 +43,7 @@ def check_not_mapped(array: Any) -> Any:
 
 
 def check_finalizer(finalizer: weakref.finalize[Any, Any]) -> Any:
-    """Raise `CannotKeep` if a finalizer will delete a file, and warn of any other. Return NotImplemented."""
+    """Raise `CannotKeep` unless a finalizer has run already. In that case, return NotImplemented."""
     if (registration := finalizer.peek()) is None:
         return NotImplemented
     owner, callback, *_ = registration
@@ -64,11 +51,11 @@ def check_finalizer(finalizer: weakref.finalize[Any, Any]) -> Any:
     names.update(getattr(getattr(callback, "__code__", None), "co_names", ()))
     if _deletes_files({name.lstrip("_") for name in names}):
         raise _refusal(f"the {type(owner).__name__} deletes its files as soon as its original is gone", _OWNER_ADVICE)
-    warn_safely(
-        f"the state holds a weakref.finalize of a {type(owner).__name__}, which runs as soon as the original is gone, "
-        "and never for a copy; clean up in a method instead"
+    raise LosesDetail(
+        f"it is a weakref.finalize of a {type(owner).__name__}, which runs as soon as the original is gone, and never "
+        "for a copy",
+        "clean up in a method instead",
     )
-    return NotImplemented
 
 
 @cache

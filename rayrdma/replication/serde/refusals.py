@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from warnings import warn
 
 from rayrdma.model.errors import UsageError
@@ -21,13 +22,53 @@ class CannotKeep(TypeError):
 class LosesDetail(CannotKeep):
     """A part can be pickled, but its copy behaves differently.
 
-    It is refused in a new actor, and in the call that adds it. A state that already has it must remain usable, so
-    pickling that only calls `report_loss`.
+    It is refused in a new actor, and in the checked call that adds it. After another call, no snapshot may drop it
+    (see `values.refusing_losses`). A state that a release has stored must open, so its restore only warns.
     """
 
 
 _losses: dict[str, str] = per_process(dict)
 """The message for each kind of loss that this process has met, the oldest first."""
+_collected: ContextVar[dict[str, str]] = ContextVar("the losses of the state that is copied")
+_is_tolerated = ContextVar("the state is being restored", default=False)
+
+
+@contextmanager
+def tolerating_resources() -> Iterator[None]:
+    """Only warn of such parts in the ``with`` block. Calls that a release has stored may create them."""
+    token = _is_tolerated.set(True)
+    try:
+        yield
+    finally:
+        _is_tolerated.reset(token)
+
+
+def stop_tolerating() -> None:
+    """End the effect of `tolerating_resources` early, because this release has stored the calls."""
+    _is_tolerated.set(False)
+
+
+def is_tolerated() -> bool:
+    """Return whether `tolerating_resources` applies."""
+    return _is_tolerated.get()
+
+
+@contextmanager
+def collecting_losses() -> Iterator[dict[str, str]]:
+    """Yield a dict that receives the message of each `report_lost_part` in the ``with`` block, by its kind."""
+    token = _collected.set(losses := {})
+    try:
+        yield losses
+    finally:
+        _collected.reset(token)
+
+
+def report_lost_part(kind: str, message: str) -> None:
+    """Report a part of an instance that its copy lacks, to `collecting_losses` or else to `report_loss`."""
+    if (losses := _collected.get(None)) is None:
+        report_loss(kind, message)
+    else:
+        losses.setdefault(kind, message)
 
 
 def report_loss(kind: str, message: str) -> None:

@@ -39,7 +39,7 @@ from rayrdma.replication.serde.pandas_objects import is_frame, is_pandas
 from rayrdma.replication.serde.paths import path_to
 from rayrdma.replication.serde.pickling import CloudPickler, Pickler, is_ordinary
 from rayrdma.replication.serde.plain_data import is_of_library
-from rayrdma.replication.serde.refusals import CannotKeep, LosesDetail, report_loss, warn_safely
+from rayrdma.replication.serde.refusals import CannotKeep, LosesDetail, report_lost_part
 from rayrdma.replication.serde.registered import has_serializer
 from rayrdma.replication.serde.sentinels import (
     Name,
@@ -65,9 +65,6 @@ NewPickler = Callable[[Any, int], Any]
 """Creates a `Pickler` or a `CloudPickler`, given a file and a protocol."""
 PICKLERS: Sequence[NewPickler] = Pickler, CloudPickler
 PICKLED_TYPES: ContextVar[set[type]] = ContextVar("collects the classes in the states that are pickled")
-_REPEATED_FINALIZER = (
-    "its __del__ runs whenever one of its copies is discarded; clean up in the actor's __ray_shutdown__"
-)
 
 
 class _TooLarge(Exception):
@@ -163,7 +160,8 @@ class _Pass(dict[type, Reducer | None]):
     def _note_finalizer(self, reducer: Reducer | None, part: Any) -> Any:
         # It cannot be disarmed, because each copy may own something that only its finalizer frees.
         if part is not self.instance and not type(part).__module__.startswith("rayrdma."):
-            self.losses.setdefault(_REPEATED_FINALIZER, part)
+            loss = f"{type(part).__name__}.__del__ runs whenever a copy is discarded"
+            self.losses.setdefault(f"{loss}; clean up in the actor's __ray_shutdown__ instead", part)
         return NotImplemented if reducer is None else reducer(part)
 
     def _reduce_part(self, reducer: Reducer, part: Any) -> Any:
@@ -253,7 +251,7 @@ def _report_separated(what: str, is_strict: bool) -> None:
     advice = "store a .copy() of one of them, or create the view in the method that uses it"
     if is_strict:
         raise LosesDetail(cause, advice)
-    report_loss(cause, f"{cause}; {advice}")
+    report_lost_part(cause, f"{cause}; {advice}")
 
 
 def _write(value: Any, new_pickler: NewPickler, reducers: _Pass, max_bytes: float = math.inf) -> list[Piece]:
@@ -330,13 +328,9 @@ def state_pieces(
             advice = "link instances of a plain class instead of nesting lists, tuples or dicts"
             raise CannotKeep("it is nested too deeply", advice) from None
     for loss, part in first.losses.items():
-        message = f"{path_to(part, value) or 'a value in the state'} is not copied faithfully: {loss}"
-        if loss == _REPEATED_FINALIZER:  # the copy itself lacks nothing
-            warn_safely(message)
-        elif is_strict:
+        if is_strict:
             raise LosesDetail(*loss.rsplit("; ", 1))
-        else:
-            report_loss(loss, message)
+        report_lost_part(loss, f"{path_to(part, value) or 'a value in the state'} is not copied faithfully: {loss}")
     if len(first.arrays) < 2:
         return pieces
     blocks = Blocks(first.arrays, first.pandas_objects)

@@ -5,7 +5,8 @@ from __future__ import annotations
 import copyreg
 import pickle
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import _lru_cache_wrapper, cached_property, lru_cache
 from inspect import unwrap
 from itertools import islice
@@ -17,6 +18,7 @@ import msgspec
 
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE, Piece
+from rayrdma.process_state import per_process
 from rayrdma.replication.blobs.blob import MIN_BLOB_BYTES, NewBlob
 from rayrdma.replication.blobs.bundle import BUNDLE_PREFIX, is_bundle
 from rayrdma.replication.blobs.pickles import Unpickler
@@ -31,7 +33,7 @@ from rayrdma.replication.serde.payloads import mentions
 from rayrdma.replication.serde.pickling import Pickler, Reducers, dumps, load_keeping_classes, recreate_exception
 from rayrdma.replication.serde.records import RecordUnpickler, fill_fields, is_primitive
 from rayrdma.replication.serde.references import RECEIVER
-from rayrdma.replication.serde.refusals import CannotKeep
+from rayrdma.replication.serde.refusals import CannotKeep, collecting_losses, is_tolerated, report_loss
 from rayrdma.replication.serde.script_classes import CLASS_BY_VALUE, ReceivingUnpickler
 from rayrdma.replication.serde.state import PICKLERS, NewPickler, portable_pieces
 from rayrdma.replication.serde.state_parts import reducer_for
@@ -45,6 +47,8 @@ PICKLE_PREFIXES = frozenset({PICKLE_PREFIX, BUNDLE_PREFIX[:1]})
 """The first bytes of a pickle and of a bundle."""
 MAX_INSPECTED_PARTS = 100
 """The maximum number of nested values to inspect for the one that cannot be copied. Nesting may be unbounded."""
+_lasting_losses: set[str] = per_process(set)
+"""The kinds of loss that `refusing_losses` has found in a state's copy too."""
 
 
 # Before Python 3.12, a cached_property holds a lock, so a script's class that has one could not be pickled.
@@ -156,20 +160,51 @@ def load_snapshot(data: bytes) -> Any:
 
 def dump_state(value: Any, picklers: Sequence[NewPickler] = PICKLERS, is_strict: bool = False) -> list[Piece]:
     """Pickle an actor's state, as consecutive pieces. If that fails, raise a UsageError that names the attribute."""
-    try:
-        return portable_pieces(value, picklers, is_strict)
-    except Exception as error:
-        check_copyable(value, is_strict)
-        raise UsageError(f"{type(value).__name__} cannot be sent to other processes: {error}") from error
+    with refusing_losses(value):
+        try:
+            return portable_pieces(value, picklers, is_strict)
+        except Exception as error:
+            check_copyable(value, is_strict)
+            raise UsageError(f"{type(value).__name__} cannot be sent to other processes: {error}") from error
 
 
-def check_loads(value: Any, data: bytes) -> None:
+@contextmanager
+def refusing_losses(value: Any) -> Iterator[None]:
+    """Raise UsageError if the copy of a state that the ``with`` block pickles or loads would lack a part.
+
+    The state then counts as one that cannot be pickled, so the calls that have created the part are kept instead.
+    """
+    with collecting_losses() as losses:
+        yield
+    # A fault that each copy has too, such as a __del__, may be in a stored state, which must remain usable.
+    if not (losses.keys() <= _lasting_losses or is_tolerated()):
+        try:
+            with collecting_losses():
+                copy = _copy_of(value)
+            with collecting_losses() as lasting:
+                _copy_of(copy)
+        except Exception:  # only its event loop can copy a state that has tasks
+            lasting = losses
+        else:
+            _lasting_losses.update(lasting)
+        for kind in (kind for kind in losses if kind not in lasting):
+            raise UsageError(losses[kind])
+    for kind, message in losses.items():
+        report_loss(kind, message)
+
+
+def _copy_of(value: Any, is_strict: bool = False) -> Any:
+    return load_own(b"".join(portable_pieces(value, is_strict=is_strict)))
+
+
+def check_loads(value: Any, data: bytes, load: Callable[[bytes], object] = load) -> None:
     """Check that ``data``, the pickle of ``value``, loads. If not, raise UsageError with the attribute's name."""
-    try:
-        load(data)
-    except Exception as error:
-        check_copyable(value)
-        raise UsageError(f"{type(value).__name__} cannot be copied to other replicas: {error}") from error
+    with refusing_losses(value):
+        try:
+            load(data)
+        except Exception as error:
+            check_copyable(value)
+            raise UsageError(f"{type(value).__name__} cannot be copied to other replicas: {error}") from error
 
 
 class CopyProblem(NamedTuple):
@@ -183,7 +218,7 @@ def check_copyable(value: Any, is_strict: bool = False) -> None:
     """Raise UsageError if ``value`` cannot be copied, or if its copy differs. The message names the attribute.
 
     Args:
-        is_strict: whether to also refuse the parts for which a running actor only gets a warning.
+        is_strict: whether to also refuse the parts that can be pickled, but whose copies behave differently.
     """
     if problem := find_copy_problem(value, is_strict):
         check_globals(type(value))
@@ -235,11 +270,14 @@ def check_globals(cls: type) -> None:
 
 def _copy_error(value: Any, is_strict: bool = False) -> CopyProblem | None:
     try:
-        is_equal = digest(load_own(b"".join(portable_pieces(value, is_strict=is_strict)))) == digest(value)
+        with collecting_losses() as losses:
+            is_equal = digest(_copy_of(value, is_strict)) == digest(value)
     except CannotKeep as error:
         return CopyProblem(str(error), error.advice)
     except Exception as error:
         return CopyProblem(str(error).rstrip("."))
+    if is_strict and losses:  # only loading finds these
+        return CopyProblem(*next(iter(losses.values())).rsplit("; ", 1))
     return None if is_equal else CopyProblem("the copy differs")
 
 

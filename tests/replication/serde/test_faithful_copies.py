@@ -19,7 +19,7 @@ import pytest
 import rayrdma
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.instance import load_state, pack_initial_state, pack_state
-from rayrdma.replication.serde.outside_resources import tolerating_resources
+from rayrdma.replication.serde.refusals import tolerating_resources
 from rayrdma.testing import SimulatedCluster
 
 
@@ -270,10 +270,95 @@ class Addressed:
         return Addressed, ()
 
 
-def test_a_private_attribute_that_is_tied_to_its_process_is_rebuilt_and_named():
-    with pytest.warns(UserWarning, match=r"^Addressed\._address is not copied faithfully.*; return it from __reduce__"):
-        copy = copied(value=Addressed()).value
-    assert copy._address == id(copy)
+class Connection:
+    def __init__(self):
+        self._sent = 0
+
+    def close(self):
+        pass
+
+    def __reduce__(self):
+        return Connection, ()
+
+
+class Link:
+    def __del__(self):
+        pass
+
+
+class Keeper:
+    def __init__(self):
+        self.calls, self.connection, self.part = [], Connection(), None
+
+    def act(self, fault=""):
+        self.calls.append(fault)
+        if fault == "reduce":
+            self.connection._sent += 1
+        elif fault == "finalize":
+            self.part = weakref.finalize(self.connection, int)
+        elif fault == "del":
+            self.part = Link()
+
+    @rayrdma.by_state
+    def note(self):
+        self.calls.append("")
+
+    def repair(self):
+        self.connection, self.part = Connection(), None
+
+    @rayrdma.read
+    def look(self):
+        return len(self.calls), self.connection._sent, getattr(self.part, "alive", None)
+
+
+FAULTS = {"reduce": "__reduce__ omits it", "finalize": "weakref.finalize of a", "del": "Link.__del__ runs"}
+
+
+def test_a_private_attribute_that_is_tied_to_its_process_is_refused():
+    with pytest.raises(rayrdma.UsageError, match=r"Addressed\._address is not copied .*; return it from __reduce__"):
+        copied(value=Addressed())
+
+
+@pytest.mark.filterwarnings("ignore:.*is not copied faithfully")
+@pytest.mark.parametrize("pool", [None, "pool"])
+@pytest.mark.parametrize("fault", FAULTS)
+def test_a_checked_call_that_adds_a_finalizer_or_an_omitted_value_is_refused(fault, pool):
+    with SimulatedCluster():
+        keeper = rayrdma.replicated(Keeper).options(name="keeper", pool=pool).remote()
+        for _ in range(2):
+            with pytest.raises(rayrdma.UsageError, match=FAULTS[fault]):
+                keeper.act(fault)
+        assert keeper.look() == (0, 0, None)
+
+
+@pytest.mark.filterwarnings("ignore:.*is not copied faithfully")
+@pytest.mark.parametrize("pool", [None, "pool"])
+@pytest.mark.parametrize(("fault", "kept"), [("reduce", (6, 1, None)), ("finalize", (6, 0, True))])
+def test_no_snapshot_drops_what_an_unchecked_call_has_added(fault, kept, pool):
+    with SimulatedCluster() as cluster:
+        keeper = rayrdma.replicated(Keeper).options(name="keeper", pool=pool).remote()
+        for each in [""] * 5 + [fault]:
+            keeper.act(each)
+        cluster.advance(600)
+        cluster.restart()
+        assert keeper.look() == kept
+        with pytest.raises(rayrdma.UsageError, match=FAULTS[fault]):
+            keeper.act()
+        keeper.repair()
+        keeper.act()
+
+
+@pytest.mark.filterwarnings("ignore:.*is not copied faithfully")
+@pytest.mark.parametrize("pool", [None, "pool"])
+def test_a_stored_state_with_a_finalizer_takes_writes(pool):
+    with SimulatedCluster() as cluster:
+        keeper = rayrdma.replicated(Keeper).options(name="keeper", pool=pool).remote()
+        for each in [""] * 5 + ["del"]:
+            keeper.act(each)
+        cluster.restart()
+        keeper.note()  # the leader checks this call
+        keeper.act()
+        assert keeper.look()[0] == 8
 
 
 def test_an_attribute_that_no_copy_can_have_is_refused():
@@ -281,21 +366,6 @@ def test_an_attribute_that_no_copy_can_have_is_refused():
     tally.source = Holder(numbers=(number for number in [1]))
     with pytest.raises(rayrdma.UsageError, match=r"^Holder\.value.* cannot be copied"):
         copied(value=tally)
-
-
-class Link:
-    def __del__(self):
-        self.unlink()
-
-    def unlink(self):
-        self.next = None
-
-
-def test_cleanup_that_deletes_no_file_is_accepted():
-    link = Link()
-    link.finalizer = weakref.finalize(link, int)
-    with pytest.warns(UserWarning, match="weakref.finalize of a Link|its __del__ runs"):
-        assert type(copied(link=link).link) is Link
 
 
 def test_a_hard_mask_stays_hard():

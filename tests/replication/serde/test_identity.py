@@ -7,6 +7,7 @@ from ray.util.metrics import Gauge
 
 from rayrdma.replication.serde.conversion import SerializedInstance
 from rayrdma.replication.serde.instance import load_state, pack_state
+from rayrdma.replication.serde.refusals import tolerating_resources
 from rayrdma.replication.serde.state import dump_with_code
 from rayrdma.replication.serde.values import load
 
@@ -95,7 +96,10 @@ def test_a_sentinel_that_an_upgrade_removes_becomes_a_new_object():
 
 def test_a_sentinel_that_could_get_attributes_causes_a_warning():
     pack_state(Cell(Unset(), NEVER_COMPARED))
-    with pytest.warns(UserWarning, match=r"^Cell.values\[0\] is not copied .*: it is UNSET, .* UNSET = object\(\)$"):
+    with (
+        tolerating_resources(),
+        pytest.warns(UserWarning, match=r"^Cell.values\[0\] is not copied .*: it is UNSET, .* UNSET = object\(\)$"),
+    ):
         pack_state(Cell(UNSET))
 
 
@@ -107,7 +111,10 @@ def test_closures_that_share_a_variable_cause_a_warning_if_one_assigns_it():
         count += step
 
     pack_state(Cell(add, lambda: step))
-    with pytest.warns(UserWarning, match=r"^Cell.values\[1\] is not copied .* nonlocal variable count .* in self$"):
+    with (
+        tolerating_resources(),
+        pytest.warns(UserWarning, match=r"^Cell.values\[1\] is not copied .* nonlocal variable count .* in self$"),
+    ):
         pack_state(Cell(add, lambda: count))
 
 

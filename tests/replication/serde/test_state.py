@@ -16,6 +16,7 @@ from rayrdma.model.errors import UsageError
 from rayrdma.replication.serde.conversion import SerializedInstance, missing_field_error
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.instance import load_state, pack_initial_state, pack_state
+from rayrdma.replication.serde.refusals import tolerating_resources
 from rayrdma.replication.serde.state import dump_with_code, is_smaller
 from rayrdma.replication.serde.values import check_copyable, load
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
@@ -131,7 +132,10 @@ def test_columns_that_share_no_element_do_not_bring_their_matrix_along():
 def test_an_array_of_objects_that_refer_to_it_is_copied_apart_from_its_views():
     grid = np.empty((3, 3), object)
     grid.flat = [State(grid=grid) for _ in range(9)]
-    with pytest.warns(UserWarning, match=r"^an array \(ndarray, dtype object\) in the state shares memory"):
+    with (
+        tolerating_resources(),
+        pytest.warns(UserWarning, match=r"^an array \(ndarray, dtype object\) in the state shares memory"),
+    ):
         state = through_snapshot(State(grid=grid, row=grid[0]))
     assert state.row[1] is state.grid[0, 1]
     assert state.row[1].grid is state.grid
@@ -139,8 +143,11 @@ def test_an_array_of_objects_that_refer_to_it_is_copied_apart_from_its_views():
 
 def test_sharing_that_cannot_be_kept_causes_a_warning():
     raw = np.zeros(3)
-    with pytest.warns(
-        UserWarning, match=r"^an array \(recarray, dtype float64\) in the state shares memory .*\.copy\(\)"
+    with (
+        tolerating_resources(),
+        pytest.warns(
+            UserWarning, match=r"^an array \(recarray, dtype float64\) in the state shares memory .*\.copy\(\)"
+        ),
     ):
         state = through_snapshot(State(raw=raw, records=raw.view(np.recarray)))
     assert type(state.records) is np.recarray
@@ -318,7 +325,7 @@ def test_an_array_that_a_pandas_object_shares_causes_a_warning():
     raw = np.zeros((2, 2))
     frame = pandas.DataFrame({"a": [1, 2]})
     for state in State(raw=raw, frame=pandas.DataFrame(raw, copy=False)), State(frame=frame, a=frame["a"].to_numpy()):
-        with pytest.warns(UserWarning, match="^a pandas object in the state shares memory"):
+        with tolerating_resources(), pytest.warns(UserWarning, match="^a pandas object in the state shares memory"):
             through_snapshot(state)
 
 
@@ -407,10 +414,13 @@ def test_tensors_that_cannot_be_kept_are_refused_with_the_remedy(torch):
         pack_initial_state(State(kept=torch.ones(1, device="meta")))
 
 
-def test_a_running_actor_keeps_such_a_tensor_with_a_warning(torch):
+def test_a_stored_actor_keeps_such_a_tensor_with_a_warning(torch):
     machine = ActorMachine(State())
     machine.value.loss = torch.ones(1, requires_grad=True) * 2
-    with pytest.warns(UserWarning, match=r"^State.loss is not copied faithfully: .*tensor.detach\(\)$"):
+    with (
+        tolerating_resources(),
+        pytest.warns(UserWarning, match=r"^State.loss is not copied faithfully: .*tensor.detach\(\)$"),
+    ):
         machine.restore(machine.snapshot())
     assert machine.value.loss.tolist() == [2]
 
@@ -418,13 +428,19 @@ def test_a_running_actor_keeps_such_a_tensor_with_a_warning(torch):
 def test_a_text_file_that_is_open_for_reading_does_not_silently_become_a_copy_of_its_text():
     with open(__file__) as file:
         assert refusal(kept=file).startswith("State.kept cannot be copied to other replicas: it is an open file")
-        with pytest.warns(UserWarning, match=r"^State.kept is not copied faithfully: it is an open file, .*; store"):
+        with (
+            tolerating_resources(),
+            pytest.warns(UserWarning, match=r"^State.kept is not copied faithfully: it is an open file, .*; store"),
+        ):
             pack_state(State(kept=file))
 
 
 def test_the_warning_names_the_first_of_many_such_tensors_once(torch):
     state = State(history=[*range(100_000)], runs={"a": [torch.ones(1, device="meta") for _ in range(3)]})
-    with pytest.warns(UserWarning, match=r"^State.runs\['a'\]\[0\] is not copied faithfully: .* on meta; ") as caught:
+    with (
+        tolerating_resources(),
+        pytest.warns(UserWarning, match=r"^State.runs\['a'\]\[0\] is not copied faithfully: .* on meta; ") as caught,
+    ):
         pack_state(state)
     assert len({str(warning.message) for warning in caught}) == 1
 

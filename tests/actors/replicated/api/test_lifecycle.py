@@ -172,7 +172,7 @@ def test_an_ordinary_instance_keeps_its_finalizer(simulated_cluster, path):
     assert events(path) == ["init", "init", "del plain"]
 
 
-def test_a_part_of_the_state_with_a_finalizer_gets_a_warning(simulated_cluster):
+def test_a_part_of_the_state_with_a_finalizer_is_refused(simulated_cluster):
     class Part:
         def __del__(self):
             pass
@@ -181,7 +181,7 @@ def test_a_part_of_the_state_with_a_finalizer_gets_a_warning(simulated_cluster):
         def __init__(self):
             self.part = Part()
 
-    with pytest.warns(UserWarning, match=r"Holder.part .* its __del__ runs whenever"):
+    with pytest.raises(rayrdma.UsageError, match=r"Part.__del__ runs whenever .*; clean up in"):
         create(Holder)
 
 
