@@ -13,6 +13,13 @@ from types import ModuleType
 from typing import Any, NamedTuple
 
 logger = logging.getLogger(__name__)
+_unpatched: set[str] = set()
+"""The modules for which a builder has failed."""
+
+
+def is_unpatched(name: str) -> bool:
+    """Return whether a full name belongs to a module that lacks its patches, and so may not repeat in a replay."""
+    return any(f"{name.lstrip('_')}.".startswith(f"{module.lstrip('_')}.") for module in _unpatched)
 
 
 class Patch(NamedTuple):
@@ -69,8 +76,10 @@ class PatchGroup:
                 try:
                     patches = [*build(module)]
                 except Exception as error:  # an unknown version of a library must still be importable
+                    _unpatched.add(module.__name__)
                     logger.warning(
-                        "%s cannot be made deterministic in methods: %r; report this", module.__name__, error
+                        "%s cannot be made deterministic, so each call that uses it copies the state: %r; report this",
+                        *(module.__name__, error),
                     )
                     return
                 for patch in patches:

@@ -18,6 +18,7 @@ from typing import Any
 from rayrdma.actors.replicated.code.packages import bundled_package, is_installed, package_of
 from rayrdma.actors.replicated.determinism.callers import PER_PROCESS_WORK
 from rayrdma.actors.replicated.determinism.effects import is_harmless_path
+from rayrdma.actors.replicated.determinism.patches import is_unpatched
 
 VOUCHED_ATTRIBUTE = "pure_packages"
 """The attribute with which an actor's class adds packages to the list."""
@@ -127,7 +128,7 @@ class Known:
 
     def has_function(self, module: object, name: str) -> bool:
         """Return whether a Python function is known, provided that all that it calls is."""
-        if self.origin(module) is Origin.COMPILED_LIBRARY:
+        if self.origin(module) is Origin.COMPILED_LIBRARY or is_unpatched(str(module)):
             return False
         return package_of(str(module)) in self._vouched or not f"{module}.{name}".startswith(_UNKNOWN_PARTS)
 
@@ -136,7 +137,7 @@ class Known:
         package = package_of(name).lstrip("_")
         if package in self._vouched:
             return True
-        if name in _UNKNOWN_NAMES or name in _INTERNAL_NAMES or name.startswith(_UNKNOWN_PARTS):
+        if name in _UNKNOWN_NAMES or name in _INTERNAL_NAMES or name.startswith(_UNKNOWN_PARTS) or is_unpatched(name):
             return False
         is_standard = package.partition("_")[0] in _STANDARD_MODULES and package_of(name) in sys.stdlib_module_names
         return is_standard or name.startswith(_KNOWN_NAMES) or self._is_listed(name) or package == "rayrdma"

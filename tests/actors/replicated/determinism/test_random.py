@@ -20,8 +20,9 @@ import pytest
 from numpy.random import rand, seed
 
 import rayrdma
-from rayrdma.actors.replicated.determinism import torch_generator
+from rayrdma.actors.replicated.determinism import patches, torch_generator
 from rayrdma.actors.replicated.determinism.patches import PatchGroup
+from rayrdma.actors.replicated.watch.known import Known
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import READ_MOMENT
 from rayrdma.replication.serde.values import dump, load
@@ -292,9 +293,14 @@ assert run(lambda: os.urandom(8)) == run(lambda: os.urandom(8))
 """)
 
 
-def test_a_library_that_cannot_be_patched_is_reported_and_left_alone(caplog):
+def test_a_library_that_cannot_be_patched_is_reported_and_no_longer_trusted(caplog, monkeypatch):
+    monkeypatch.setattr(patches, "_unpatched", set())
+    known = Known(object)
     with PatchGroup({"random": lambda module: module.no_such_function}).applied():
-        assert caplog.messages[0].startswith("random cannot be made deterministic in methods: AttributeError")
+        assert not known.has_function("random", "Random.choice")
+        assert not known.has_compiled("_random.Random.random")
+        assert known.has_compiled("math.sqrt")
+        assert caplog.messages[0].startswith("random cannot be made deterministic, so each call that uses it")
 
 
 @pytest.mark.parametrize(
