@@ -45,10 +45,12 @@ from rayrdma.replication.executor.auditor import Host
 from rayrdma.replication.executor.factory import create_sessions
 from rayrdma.replication.lifecycle.replay import Replay, read_stored_batch
 from rayrdma.replication.pools.pool_machine import Pool
+from rayrdma.replication.serde.calls import MISSING_CODE_ERRORS
 from rayrdma.replication.serde.decimal_settings import ActorDecimals
 from rayrdma.replication.serde.early_pickles import EARLY_PICKLES, imitate
 from rayrdma.replication.serde.finalizers import disarm
 from rayrdma.replication.serde.refusals import tolerating_resources
+from rayrdma.replication.serde.script_classes import explain_unloadable
 from rayrdma.replication.serde.state import state_pieces
 from rayrdma.replication.serde.values import (
     check_copyable,
@@ -99,7 +101,7 @@ def replay(
         forbid_pickled_code(snapshot.kind)
     modules = BundleImporter(name)
     snapshot.imitate_writer()
-    with _explaining_refused_frames(snapshot, name, drops):
+    with _explaining_load_errors(snapshot, name, drops):
         machine = _initial_machine(modules, snapshot, name, drops)
         if keeps_history:
             machine.keep_history()
@@ -145,13 +147,13 @@ def replay(
 @tolerating_resources()
 def check_opens(snapshot: Snapshot, name: str) -> None:
     """Check that a result of `replay` can be loaded in this process too."""
-    with _explaining_refused_frames(snapshot, name, drops=False):
+    with _explaining_load_errors(snapshot, name, drops=False):
         if _initial_machine(BundleImporter(name), snapshot, name).execution.unreproduced:
             raise FramesRefused("replaying the calls that recreate its coroutines produces a different state")
 
 
 @contextmanager
-def _explaining_refused_frames(snapshot: Snapshot, name: str, drops: bool) -> Iterator[None]:
+def _explaining_load_errors(snapshot: Snapshot, name: str, drops: bool) -> Iterator[None]:
     try:
         yield
     except FramesRefused as error:
@@ -160,6 +162,11 @@ def _explaining_refused_frames(snapshot: Snapshot, name: str, drops: bool) -> It
         command = shlex.join(("rayrdma", "drop-coroutines", name))
         remedy = f"use the version that stored it, or give up the waiting calls and tasks with `{command}`"
         raise SystemExit(f"{error}; {DROP_THERE if drops else remedy}") from error
+    except MISSING_CODE_ERRORS as error:
+        if not snapshot.kind.startswith("rayrdma."):
+            raise
+        # A primitive stores no class of its items, so it has used those of this job.
+        raise SystemExit(explain_unloadable(error)) from error
 
 
 def _drop_coroutines(machine: DroppingMachine, name: str, time_ns: int) -> None:

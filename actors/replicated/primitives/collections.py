@@ -13,6 +13,8 @@ from rayrdma.actors.replicated.primitives.claims import Claim
 # Actors stored by earlier releases refer to the queue classes through this module, so it must keep exporting them.
 from rayrdma.actors.replicated.primitives.queue_state import Items as Items
 from rayrdma.actors.replicated.primitives.queues import Queue as Queue
+from rayrdma.replication.serde.added_fields import hashed_without
+from rayrdma.replication.serde.script_classes import RESTORE_CLASSES, Misfit
 from rayrdma.replication.serde.script_keys import stored_key, stored_keys
 
 
@@ -155,11 +157,21 @@ class Counter(Primitive):
         return f"value={self._call_for_repr('get')}"
 
 
+@hashed_without("length")
 class Entries:
     """The replicated state of a `Dict`."""
 
     def __init__(self) -> None:
         self.entries: dict[Any, Any] = {}
+
+    def __getstate__(self) -> dict[str, Any]:
+        return vars(self) | {"length": len(self.entries)}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        # Releases up to 0.5.0 have stored no length.
+        if lost := state.pop("length", len(state["entries"])) - len(state["entries"]):
+            raise Misfit(f"{lost} of its keys would be lost, because they now equal others; {RESTORE_CLASSES}")
+        vars(self).update(state)
 
     @staticmethod
     def _rayrdma_keys_in(method: str, args: tuple[Any, ...]) -> tuple[Any, ...]:

@@ -81,7 +81,7 @@ class MemberCalls(MemberTable):
             self.mark_call(record, method, arguments)
             member.use_modules()
             # Check the whole batch of messages first, or a load error could leave it half executed.
-            if method.startswith(OUTBOX_PREFIX) and member.try_arguments(method, arguments, is_new=False):
+            if method.startswith(OUTBOX_PREFIX) and member.find_load_error(method, arguments, is_new=False):
                 raise CodeUnavailable(f"this process cannot load the arguments of a message for {record.name!r}")
             waited = self.cpu_wait_clock() if member.slow_calls else 0
             self._nested_ns, started = 0, self.clock()

@@ -28,6 +28,7 @@ from rayrdma.replication.pools.members import (
     MemberGroup,
     has_pooled_handle,
 )
+from rayrdma.replication.serde.script_classes import explain_unloadable
 from rayrdma.replication.state_machine.actor_machine import lease_seconds_held
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outcomes import ReplayDiffers, call_name, read_outcomes
@@ -283,8 +284,10 @@ class MemberTable(MemberGroup):
         # When verifying deferred commands, start from the record's outbox, so that a failed replay changes nothing.
         outbox = None if record.outcomes else self.outboxes.get(actor_id)
         member = Member(self, record, pooled, outbox or Outbox(record.mail))
-        if any(member.try_arguments(method, arguments, is_new=False) for method, arguments, _ in record.deferred):
-            raise CodeUnavailable(f"the pool cannot load the arguments of earlier calls to {record.name!r}")
+        for method, arguments, _ in record.deferred:
+            if error := member.find_load_error(method, arguments, is_new=False):
+                why = explain_unloadable(error.__context__ or error)
+                raise CodeUnavailable(f"the pool cannot load the arguments of earlier calls to {record.name!r}: {why}")
         transaction, self.transaction, deferred = self.transaction, {}, len(record.deferred)
         try:
             if deferred:

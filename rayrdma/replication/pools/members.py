@@ -22,9 +22,10 @@ from rayrdma.replication.blobs.pickles import without_buffers
 from rayrdma.replication.consensus.interface import READ_MOMENT, BackgroundCall, CodeUnavailable, Moment
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, pooled_class_key, read_class
-from rayrdma.replication.serde.calls import may_import
+from rayrdma.replication.serde.calls import MISSING_CODE_ERRORS, may_import
 from rayrdma.replication.serde.instance import load_state, pack_loadable_state, pack_state
 from rayrdma.replication.serde.instance import own_class as own_class  # stored pickles refer to it in this module
+from rayrdma.replication.serde.script_classes import explain_unloadable
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES
 from rayrdma.replication.state_machine.earlier_code import ShippedVersions
@@ -123,7 +124,8 @@ class Member(ExecutionUnit):
         try:
             return load_state(self.checkpoint, self.use_modules())
         except Exception as error:
-            raise CodeUnavailable(f"{self.record.name!r} cannot be loaded in its pool: {error}") from error
+            reason = explain_unloadable(error) if isinstance(error, MISSING_CODE_ERRORS) else error
+            raise CodeUnavailable(f"{self.record.name!r} cannot be loaded in its pool: {reason}") from error
 
     def _wait_for(self, call: BackgroundCall) -> int:
         return self.group.wait_for_pickle(self, call)

@@ -199,7 +199,8 @@ def set_attrs_state(part: Any, state: dict[str, Any]) -> None:
     cls: type = type(part)
     _check_not_renamed(cls, state)
     # attrs ignores an unknown name. A caller may do that, but an actor would lose the value.
-    if IS_NEW_CALL.get() and not _pickles_itself(cls):
+    receiver = RECEIVER.get(None)
+    if (IS_NEW_CALL.get() or (receiver and is_primitive(receiver))) and not _pickles_itself(cls):
         for name in (name for name in state if not hasattr(cls, name) and name not in dict(fields_of(cls))):
             raise _has_no_field(cls, name)
     set_state(part, state)

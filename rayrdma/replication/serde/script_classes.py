@@ -40,6 +40,7 @@ Table: TypeAlias = dict[str, list[type]]
 
 
 UPDATE_RECEIVER = "give the receiver the new code: upgrade an actor, or restart the cluster of a stored primitive"
+RESTORE_CLASSES = "reinstall the missing module or class, with the fields that it had when the values were stored"
 
 
 class Misfit(AttributeError):
@@ -50,6 +51,11 @@ class MissingMember(Misfit):
     """A value has an Enum member that the receiver's version of the class lacks."""
 
     member = ""
+
+
+def explain_unloadable(error: BaseException) -> str:
+    """Return why a stored value cannot be loaded, with the remedy. Newer code would not help, as it does a call."""
+    return f"{str(error).partition('; ')[0]}; {RESTORE_CLASSES}"
 
 
 def is_of_script(cls: type) -> bool:

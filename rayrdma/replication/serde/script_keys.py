@@ -21,7 +21,8 @@ from uuid import UUID
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.serde.definitions import is_importable
 from rayrdma.replication.serde.digest import MARSHAL_TYPES
-from rayrdma.replication.serde.enum_members import convert_member
+from rayrdma.replication.serde.enum_members import convert_member, replays_a_release
+from rayrdma.replication.serde.records import check_key
 from rayrdma.replication.serde.script_classes import (
     SCRIPT_MODULES,
     has_stable_id,
@@ -85,6 +86,9 @@ def stored_keys(owner: Any, keys: Collection[Any], stored: Collection[Any], adds
         UsageError: a key's class has been edited so that it cannot be compared with the stored keys.
     """
     converted = [*keys]
+    if adds and not replays_a_release():
+        # A new call is checked before it is logged. This fails a replay under a class that has lost a field since.
+        check_key(tuple(key for key in converted if type(key) not in _COMMON_TYPES))
     if _is_without_script_classes(converted):
         return converted
     known = None

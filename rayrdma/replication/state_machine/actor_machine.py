@@ -55,7 +55,7 @@ from rayrdma.replication.serde.inputs import FailedInput, dump_result
 from rayrdma.replication.serde.payloads import MIN_PAYLOAD_BYTES, mentions
 from rayrdma.replication.serde.records import check_key
 from rayrdma.replication.serde.references import IS_NEW_CALL, Reference
-from rayrdma.replication.serde.script_classes import CLASS_BY_VALUE, Misfit
+from rayrdma.replication.serde.script_classes import CLASS_BY_VALUE, Misfit, explain_unloadable
 from rayrdma.replication.serde.values import (
     MSGPACK_TYPES,
     check_copyable,
@@ -431,8 +431,8 @@ class ActorMachine:
             # Returning an error here would make this replica diverge.
             if vetted and isinstance(error, MISSING_CODE_ERRORS):
                 raise CodeUnavailable(
-                    f"this process cannot load the arguments of a call that was already executed: {error}; "
-                    "reinstall the missing module or class"
+                    f"this process cannot load the arguments of a call that was already executed: "
+                    f"{explain_unloadable(error)}"
                 ) from None
             if isinstance(error, Misfit):
                 raise AttributeError(f"the call was not executed, because {error}") from None
@@ -441,8 +441,13 @@ class ActorMachine:
                 "classes in the module that defines the actor's class, and upgrade the actor"
             ) from None
 
-    def try_arguments(self, method: str, arguments: bytes, is_new: bool = True) -> bytes:
-        """Return a refusal if this process lacks a module or class that a call's arguments need, else empty bytes.
+    def try_arguments(self, method: str, arguments: bytes) -> bytes:
+        """Return a refusal if `find_load_error` finds one for a new call, else empty bytes."""
+        error = self.find_load_error(method, arguments)
+        return b"" if error is None else pack_refusal(error)
+
+    def find_load_error(self, method: str, arguments: bytes, is_new: bool = True) -> Exception | None:
+        """Return the error if this process lacks a module or class that a call's arguments need.
 
         Args:
             is_new: whether the call is not yet logged. Only then is a field that its class lacks refused too, because
@@ -461,10 +466,10 @@ class ActorMachine:
                     else:
                         self._load_arguments(data, False, loader)
             except MISSING_CODE_ERRORS as error:
-                return pack_refusal(error)
+                return error
             except (Exception, SystemExit):
                 pass  # any other error occurs on every replica, and becomes the call's result
-        return b""
+        return None
 
     def _load_new_arguments(self, method: str, arguments: bytes, load: Callable[[bytes, type], Any]) -> Any:
         """Load the arguments of a call that is not logged. Refuse a field that would be dropped or ignored."""

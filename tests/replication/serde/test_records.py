@@ -189,3 +189,26 @@ def test_an_older_model_in_the_arguments_of_a_callback_gets_its_default():
     older = load(pack([User(name="ada")]))
     del vars(older[0][0])["role"]
     assert load_received(pack_with_result(older, None, list))[0][0].role == "admin"
+
+
+@pytest.mark.parametrize("pool", [None, "pool"])
+@pytest.mark.parametrize("restarts", [0, 1], ids=["journal", "snapshot"])
+@pytest.mark.parametrize(
+    "record",
+    [dataclasses.dataclass(frozen=True), dataclasses.dataclass(frozen=True, slots=True), attrs.frozen],
+    ids=["plain", "slots", "attrs"],
+)
+def test_a_dict_whose_keys_have_lost_a_field_opens_once_that_is_back(release, record, restarts, pool):
+    with SimulatedCluster() as cluster:
+        entries, item = rayrdma.Dict("entries", pool=pool), release(record, size=0, weight=0)
+        for weight in 1, 2:
+            entries[item(5, weight)] = weight
+        for _ in range(restarts):
+            cluster.restart()
+            assert len(entries) == 2
+        release(record, size=0)
+        with pytest.raises((ImportError, rayrdma.EnvironmentProblem), match=r"keep that field|the fields that it had"):
+            cluster.restart() or entries.copy()
+        item = release(record, size=0, weight=0)
+        cluster.restart()
+        assert entries.copy() == {item(5, 1): 1, item(5, 2): 2}
