@@ -48,8 +48,8 @@ from rayrdma.actors.replicated.persistence.replay import (
 )
 from rayrdma.actors.replicated.persistence.second_replay import call_confirmed
 from rayrdma.actors.replicated.spec.limits import NO_LIMIT, POOL_SHAPE, shape_for
-from rayrdma.actors.replicated.spec.settings import POOL_KIND, Settings
-from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
+from rayrdma.actors.replicated.spec.settings import POOL_KIND, Settings, is_primitive_kind
+from rayrdma.model.errors import EnvironmentProblem, RayrdmaError, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.process_state import per_process
 from rayrdma.replication.consensus.formats import LaterFormat
@@ -255,7 +255,18 @@ def replay_pool(
             with suppress(CodeUnavailable):  # skip an actor that cannot be loaded; calls to it will report why
                 if (member := pool.load_member(actor_id)) is not None:
                     pool.pack(member)
+        if read_snapshot(stored.state).predates_names():
+            _pickle_primitives_again(pool)
     return Snapshot(POOL_KIND, NO_CODE, pool.snapshot(), b"", replayed.time, origin=read_snapshot(stored.state).origin)
+
+
+def _pickle_primitives_again(pool: Pool) -> None:
+    """Store the names of the Enum members and fields in a pool's primitives, whose classes a later job may edit."""
+    for actor_id, record in pool.records.items():
+        if record.watched and is_primitive_kind(record.kind):
+            with suppress(CodeUnavailable, UsageError):  # a call to that primitive reports the error
+                if (member := pool.load_member(actor_id)) is not None:
+                    member.set_checkpoint(member.pickled())
 
 
 def _replay_and_verify(

@@ -30,6 +30,7 @@ from rayrdma.actors.replicated.common.subprocess_call import begin_step
 from rayrdma.actors.replicated.persistence.isolation import isolate_if_checking
 from rayrdma.actors.replicated.persistence.records import PYTHON_RELEASE, PYTHON_VERSION, Snapshot, read_snapshot
 from rayrdma.actors.replicated.persistence.second_replay import confirm
+from rayrdma.actors.replicated.spec.settings import is_primitive_kind
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.blobs.blob import blob_in_heap
 from rayrdma.replication.blobs.pickles import join_pickle
@@ -163,7 +164,7 @@ def _explaining_load_errors(snapshot: Snapshot, name: str, drops: bool) -> Itera
         remedy = f"use the version that stored it, or give up the waiting calls and tasks with `{command}`"
         raise SystemExit(f"{error}; {DROP_THERE if drops else remedy}") from error
     except MISSING_CODE_ERRORS as error:
-        if not snapshot.kind.startswith("rayrdma."):
+        if not is_primitive_kind(snapshot.kind):
             raise
         # A primitive stores no class of its items, so it has used those of this job.
         raise SystemExit(explain_unloadable(error)) from error

@@ -15,7 +15,7 @@ from rayrdma.actors.replicated.code.class_inspection import GENERATOR, PROPERTY,
 from rayrdma.actors.replicated.node.transport import AUTO, VERBS
 from rayrdma.actors.replicated.spec.arguments import pack_checked_arguments
 from rayrdma.actors.replicated.spec.job_environment import NO_ENVIRONMENT, JobEnvironment
-from rayrdma.actors.replicated.spec.settings import NO_RAY_SETTINGS, POOL_KIND, RaySettings, Settings
+from rayrdma.actors.replicated.spec.settings import NO_RAY_SETTINGS, POOL_KIND, RaySettings, Settings, is_primitive_kind
 from rayrdma.clusters.needs import ANY, Needs
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import Region
@@ -186,7 +186,7 @@ class ActorSpec:
         Stored specs have no flag for this, so ``kind`` decides: a primitive's ends with its arguments, as in
         ``Queue(0)``, whereas that of a user's class is a dotted name.
         """
-        return self.kind.endswith(")")
+        return is_primitive_kind(self.kind)
 
     def for_pooled_actor(self, facts: MemberFacts) -> ActorSpec:
         """Return the spec of one actor in this pool, given the ``facts`` that the pool reports about that actor.

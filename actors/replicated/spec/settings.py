@@ -95,3 +95,8 @@ class Settings(Record, frozen=True):
     call_deadline: float = 0.0
     ray: RaySettings = NO_RAY_SETTINGS
     transport: str = "auto"
+
+
+def is_primitive_kind(kind: str) -> bool:
+    """Return whether a class label is a primitive's, which has the form of a call, such as ``Dict()``."""
+    return kind.endswith(")")

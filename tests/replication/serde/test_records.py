@@ -207,7 +207,9 @@ def test_a_dict_whose_keys_have_lost_a_field_opens_once_that_is_back(release, re
             cluster.restart()
             assert len(entries) == 2
         release(record, size=0)
-        with pytest.raises((ImportError, rayrdma.EnvironmentProblem), match=r"keep that field|the fields that it had"):
+        with pytest.raises(
+            (ImportError, rayrdma.EnvironmentProblem), match=r"keep that field, or|the fields that it had"
+        ):
             cluster.restart() or entries.copy()
         item = release(record, size=0, weight=0)
         cluster.restart()
