@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import logging
 import time
 from collections.abc import Iterable, Mapping
-from functools import partial
+from functools import cache, partial
 from typing import Any
 
 import ray
@@ -21,10 +22,10 @@ from rayrdma.actors.replicated.caller.call_router import CallRouter
 from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
 from rayrdma.actors.replicated.caller.refs.pooled_ref import PooledRef, pool_of
 from rayrdma.actors.replicated.caller.refs.ray_actors import gateways_of, hosts_leader
-from rayrdma.actors.replicated.code.bundle import bundle_upgrade, read_code
+from rayrdma.actors.replicated.code.bundle import ClassCode, bundle_upgrade, check_not_rolled_back, read_code
 from rayrdma.actors.replicated.code.class_inspection import check_supports_event_loop, methods_of
 from rayrdma.actors.replicated.code.deadline_check import check_deadlines
-from rayrdma.actors.replicated.code.migrations import Superseded
+from rayrdma.actors.replicated.code.migrations import Superseded, migrate_of
 from rayrdma.actors.replicated.common.background_failures import describe
 from rayrdma.actors.replicated.common.ray_tasks import get_result
 from rayrdma.actors.replicated.directory.name_lock import UpgradeLock
@@ -52,6 +53,8 @@ RETRY_INTERVAL_S = 0.618
 
 A round number would meet a periodic task in the same phase each time.
 """
+
+logger = logging.getLogger(__name__)
 
 
 class _Interrupted(Exception):
@@ -89,7 +92,7 @@ def upgrade_actor(
     upgrade = partial(_upgrade_under_lock, cls, methods, options, timeout)
     if not ref.spec.is_pool:
         _check_same_options(cls, settings, ref)
-        upgrade(current)
+        _report_migration(cls, [ref.name] if upgrade(current) else [])
         router.refresh_version()
         return None
     label = f"{cls.__module__}.{cls.__qualname__}"
@@ -100,10 +103,35 @@ def upgrade_actor(
         _check_same_options(cls, settings, member)
     # Without the pool's own lock, a later upgrade could overtake this one between two members.
     with UpgradeLock(ref.name, monotonic() + timeout) as lock:
-        for member in members:
-            lock.check()
-            with contextlib.suppress(ActorStopped):
-                upgrade(router_for(member).locate())
+        if migrate_of(cls) is not None:
+            check_not_rolled_back(cls, _running_code(members))
+        migrated: list[str] = []
+        try:
+            for member in members:
+                lock.check()
+                with contextlib.suppress(ActorStopped):
+                    migrated += [member.name] if upgrade(router_for(member).locate()) else []
+        finally:
+            _report_migration(cls, migrated)
+
+
+def _running_code(members: Iterable[PooledRef]) -> dict[str, ClassCode]:
+    """Return the versions that some actors of a pool run, by their names."""
+    running = {}
+    read = cache(read_code)  # most of them share a version
+    for member in members:
+        with contextlib.suppress(ActorStopped):
+            running[member.name] = read(router_for(member).read_version())
+    return running
+
+
+def _report_migration(cls: type, names: list[str]) -> None:
+    """Say that ``migrate`` has run. Only the operator can know that a class is older than the actor, and not newer."""
+    if names:
+        logger.warning(
+            "%s.migrate has converted the state of %s; if this was a rollback, check that it needed that",
+            *(cls.__name__, repr(names[0]) + (f" and {len(names) - 1} more" if names[1:] else "")),
+        )
 
 
 def _check_same_options(cls: type, settings: Settings | None, ref: ActorRef) -> None:
@@ -137,15 +165,17 @@ def _task_labels(restart: Any) -> list[str]:
 
 def _upgrade_under_lock(
     cls: type, methods: dict[str, bool], options: CarryOver, timeout: float, router: CallRouter
-) -> None:
-    """Upgrade one actor. Overlapping upgrades could otherwise finish in reverse, or migrate its state twice."""
+) -> bool:
+    """Upgrade one actor, and return whether that has called ``migrate``."""
+    # Overlapping upgrades could otherwise finish in reverse, or migrate its state twice.
     with UpgradeLock(router.ref.name, monotonic() + timeout) as lock:
-        router.with_recovery(partial(_upgrade_with_retries, cls, methods, options, timeout, lock), repeatable=True)
+        attempt = partial(_upgrade_with_retries, cls, methods, options, timeout, lock)
+        return router.with_recovery(attempt, repeatable=True)
 
 
 def _upgrade_with_retries(
     cls: type, methods: dict[str, bool], options: CarryOver, timeout: float, lock: UpgradeLock, router: CallRouter
-) -> None:
+) -> bool:
     """Upgrade an actor, and start again for up to ``timeout`` seconds while its processes restart or move."""
     deadline = monotonic() + timeout
     while True:
@@ -162,7 +192,7 @@ def _upgrade_with_retries(
 
 def _upgrade_class(
     cls: type, methods: dict[str, bool], options: CarryOver, timeout: float, lock: UpgradeLock, router: CallRouter
-) -> None:
+) -> bool:
     """Make one attempt to upgrade an actor. It is safe to repeat, because it first compares the versions."""
     running = router.read_version()
     # Fix the location, now that the read has followed any move. The command's argument differs in a pool, and another
@@ -170,20 +200,21 @@ def _upgrade_class(
     ref = (router := copy.copy(router)).ref
     old_code = read_code(running) if running else ref.gateways.spec.code
     if (code := bundle_upgrade(cls, methods, old_code)) is None:
-        return
+        return False
     version = ENCODE(code)
     # For a pooled actor, the pool's leader does the dry run itself, on a separate copy of the actor's state.
     if isinstance(ref, PooledRef):
         version = ENCODE(PooledClass(version, code.version, methods, returns=code.returns))
         lock.check()
         router.call_once(UPGRADE, (version,), {}, None, False)
-        return
+        return code.migrates
     # The command names its form, so that a replay need not choose one. An atomic actor has no coroutines.
     if ref.spec.atomic or not options.let_finish:
         with contextlib.suppress(CannotRunAgain):
             _try_and_commit(router, running, version, {}, timeout, lock)
-            return
+            return code.migrates
     _try_and_commit(router, running, version, options._replace(replaces=old_code.version)._asdict(), timeout, lock)
+    return code.migrates
 
 
 def _try_and_commit(

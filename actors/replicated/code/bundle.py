@@ -249,6 +249,23 @@ def bundle_upgrade(cls: type, methods: Mapping[str, bool], before: ClassCode) ->
     return code
 
 
+def check_not_rolled_back(cls: type, running: Mapping[str, ClassCode]) -> None:
+    """Raise UsageError if a class's migration is older than the version of some of these actors, given by name.
+
+    An actor's own history cannot tell that if a later version has created it. That of an older actor can.
+    """
+    tree = _migrate_tree(cls)
+    for own, _ in migrations_of(cls, b"" if tree is None else _ast_digest(tree)):
+        lacking = {name: code for name, code in running.items() if own not in dict(code.past_migrations)}
+        migrated = (code for name, code in running.items() if code.migrated_from and name not in lacking)
+        later = {version for code in migrated for version in (*code.peers, code.version)}
+        for name in (name for name, code in lacking.items() if code.version in later):
+            raise UsageError(
+                f"nothing was upgraded, because {name!r} was created by a version that follows {cls.__name__}.migrate, "
+                "which would convert its state again; remove migrate to roll back to this version"
+            )
+
+
 def _check_no_conversion_repeats(cls: type, before: ClassCode) -> None:
     """Raise UsageError if an edited ``migrate`` always changes a value that the previous migration has changed."""
     tree, past = _migrate_tree(cls), before.past_conversions

@@ -1,6 +1,11 @@
 """The same migration never runs twice on one state."""
 
 import ast
+import importlib
+import inspect
+import sys
+import tempfile
+from pathlib import Path
 
 import msgspec
 import pytest
@@ -116,6 +121,43 @@ def test_a_migration_that_stays_in_later_releases_runs_once_even_across_a_restar
     bank = rayrdma.get_actor("bank")
     bank.upgrade(Later)
     assert bank.balance() == 500
+
+
+def test_an_upgrade_reports_that_it_has_called_migrate(simulated_cluster, caplog):
+    bank = rayrdma.replicated(Euros).options(name="bank").remote()
+    for release in Cents, Later, Tidied:
+        bank.upgrade(release)
+    (message,) = (each for each in caplog.messages if "migrate" in each)
+    assert message.startswith("Cents.migrate has converted the state of 'bank'")
+
+
+MIGRATION = inspect.getsource(Cents).partition("\n")[2]
+
+
+@pytest.fixture
+def deploy(tmp_path, monkeypatch):
+    """Return a function that imports a release of `Euros` with more members."""
+
+    def load(members=""):
+        folder = Path(tempfile.mkdtemp(dir=tmp_path))
+        (folder / "bank.py").write_text(inspect.getsource(Euros) + members)
+        monkeypatch.syspath_prepend(folder)
+        sys.modules.pop("bank", None)
+        return importlib.import_module("bank").Euros
+
+    yield load
+    sys.modules.pop("bank", None)
+
+
+def test_a_rollback_is_refused_if_only_the_older_actors_of_a_pool_have_had_its_migration(simulated_cluster, deploy):
+    older = rayrdma.replicated(deploy()).options(name="older", pool="banks").remote()
+    pool = rayrdma.get_actor("rayrdma.pool.banks")
+    pool.upgrade(deploy(MIGRATION))
+    pool.upgrade(third := deploy("    currency = 'cent'"))
+    younger = rayrdma.replicated(third).options(name="younger", pool="banks").remote()
+    with pytest.raises(rayrdma.UsageError, match=r"'younger' was created by a version that follows .*; remove migrate"):
+        pool.upgrade(deploy(MIGRATION))
+    assert (older.balance(), younger.balance()) == (500, 5)
 
 
 @pytest.mark.parametrize(
