@@ -56,7 +56,8 @@ def is_tolerated() -> bool:
 @contextmanager
 def collecting_losses() -> Iterator[dict[str, str]]:
     """Yield a dict that receives the message of each `report_lost_part` in the ``with`` block, by its kind."""
-    token = _collected.set(losses := {})
+    losses: dict[str, str] = {}
+    token = _collected.set(losses)
     try:
         yield losses
     finally:
