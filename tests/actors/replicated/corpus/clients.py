@@ -127,6 +127,10 @@ class Clients(Subject):
     def postgres_insert(self, address, token):
         self.notes.append(database(address).execute("INSERT INTO effects VALUES (%s) RETURNING id", [token]).fetchone())
 
+    @uses(database)
+    def postgres_libpq(self, address, token):
+        database(address).pgconn.exec_(b"INSERT INTO effects VALUES (%d)" % token)
+
     def postgres_new_connection(self, address, token):
         with psycopg.connect(address) as connection:
             connection.execute("INSERT INTO effects VALUES (%s)", [token])

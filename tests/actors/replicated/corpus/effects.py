@@ -1,5 +1,6 @@
 """Effects on this host. The first word of a kind names the fixture that counts its effects."""
 
+import csv
 import ctypes
 import functools
 import mmap
@@ -12,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from multiprocessing.pool import ThreadPool
 
+import cffi
 import numpy as np
 import pyarrow
 
@@ -33,6 +35,13 @@ def open_file(path):
 @functools.cache
 def descriptor(path):
     return open_file(path).fileno()
+
+
+@functools.cache
+def cffi_write(path):
+    ffi = cffi.FFI()
+    ffi.cdef("long write(int, const char *, size_t);")
+    return ffi.dlopen(None), descriptor(path)
 
 
 @functools.cache
@@ -112,9 +121,21 @@ class Effects(Subject):
     def file_already_open(self, path, token):
         self.notes.append(open_file(path).write(f"{token}\n"))
 
+    @uses(open_file)
+    def file_print(self, path, token):
+        print(token, file=open_file(path))
+
+    @uses(open_file)
+    def file_csv_writer(self, path, token):
+        csv.writer(open_file(path)).writerow([token])
+
     @uses(descriptor)
     def file_os_write(self, path, token):
         os.write(descriptor(path), b"%d\n" % token)
+
+    @uses(open_file)
+    def file_write_through_map(self, path, token):
+        list(map(open_file(path).write, [f"{token}\n"]))
 
     @uses(descriptor)
     def file_write_through_partial(self, path, token):
@@ -142,6 +163,11 @@ class Effects(Subject):
     @uses(descriptor)
     def file_ctypes(self, path, token):
         LIBC.write(descriptor(path), b"%7d\n" % token, 8)
+
+    @uses(cffi_write)
+    def file_cffi(self, path, token):
+        library, number = cffi_write(path)
+        library.write(number, b"%7d\n" % token, 8)
 
     @uses(arrow_file)
     def file_cython(self, path, token):

@@ -3,12 +3,14 @@
 import collections
 import ctypes
 import datetime
+import gc
 import itertools
 import os
 import random
 import resource
 import secrets
 import ssl
+import sys
 import tempfile
 import threading
 import time
@@ -171,7 +173,7 @@ class Values(Subject):
 
 
 class Invisible(Subject):
-    """The inputs that involve no telling call."""
+    """The inputs that only a comparison of the replicas finds."""
 
     def import_time_uuid(self):
         self.notes.append(INSTANCE_ID)
@@ -196,6 +198,16 @@ class Invisible(Subject):
 
     def string_hash(self):
         self.notes.append(hash("customer"))
+
+    def process_allocations(self):
+        self.notes.append((sys.getallocatedblocks(), gc.get_count()))
+
+    def address_id_through_map(self):
+        self.notes.append(list(map(id, [self, self.records])))
+
+    def address_of_an_array(self):
+        self.array = np.zeros(1000)
+        self.notes.append(self.array.ctypes.data)
 
     def set_of_strings(self):
         self.notes.append(list(set(TAGS)))
