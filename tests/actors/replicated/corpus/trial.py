@@ -6,6 +6,7 @@ import time
 
 import rayrdma
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.replication.coroutines.protocol import CallCancelled
 from rayrdma.replication.executor.auditor import StateDiverged
 
 SINKS = ("file", "memory", "sqlite", "http", "rpc", "postgres", "redis", "s3")
@@ -55,7 +56,9 @@ class Trial:
             self.actor.connect(kind, sink.address)
         try:
             getattr(self.actor, kind)(*args) if way is None else way(kind, *args)
-        except rayrdma.UsageError as error:
+        except (rayrdma.UsageError, CallCancelled) as error:
+            # An async call that breaks a rule after an await is cancelled, with the refusal as the reason.
+            assert isinstance(error, rayrdma.UsageError) or "was not executed" in str(error)  # noqa: PT017
             self.refusals[kind] = str(error)
             allowed = (0, 1)  # a call may be refused after its effect
             self.check_notes()
