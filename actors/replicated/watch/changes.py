@@ -12,7 +12,7 @@ from typing import Any
 
 from rayrdma.actors.replicated.watch.known import Origin
 from rayrdma.actors.replicated.watch.named_values import Variable
-from rayrdma.actors.replicated.watch.outside_state import MAX_ALWAYS_COMPARED, MISSING, Contents, Place
+from rayrdma.actors.replicated.watch.outside_state import MAX_ALWAYS_COMPARED, MISSING, Contents, Place, is_cache
 from rayrdma.replication.serde.process_settings import Setting, changed_settings, read_settings
 
 _VARIABLE_REMEDY = "keep the value in self, load it with functools.cache, or put 'cache' in the name of a cache"
@@ -34,7 +34,8 @@ class Changes:
         self._variables: dict[tuple[int, str], tuple[Place, Any]] = {}
         self._labels: dict[Contents, str] = {}
         self._compared: set[Contents] = set()  # of the others, only the signs are compared
-        self._released: list[Contents] = []  # those to compare as soon as a function starts that may store
+        self.released: list[Contents] = []  # those to compare as soon as a function starts that may store
+        self.own_queues: list[Callable[[], object]] = []  # weak references to those that the command has created
         self._may_store = False
         self._context_variables: dict[ContextVar[Any], Any] = {}
         self._settings: tuple[dict[str, Setting], dict[str, str]] | None = None
@@ -57,14 +58,29 @@ class Changes:
         if variable.to_store < contents.depth or (is_released and (is_small or self._may_store)):
             self._compare(contents, is_new)
         elif is_released:
-            self._released.append(contents)
+            self.released.append(contents)
 
     def expect_store(self) -> None:
         """Note that a function starts which may change whatever it gets hold of."""
         self._may_store = True
-        while self._released:
-            if (contents := self._released.pop()) not in self._compared:
+        while self.released:
+            if (contents := self.released.pop()) not in self._compared:
                 self._compare(contents, is_new=False)
+
+    def expect_store_into(self, value: Any) -> None:
+        """Note that a function starts which may change an argument."""
+        for contents in self.released:
+            if contents not in self._compared and contents.holds(value):
+                self._compare(contents, is_new=False)
+
+    def unset_attributes(self, name: str) -> list[Place]:
+        """Return the attributes of the compared objects that have some name, and may be set up on first use."""
+        return [
+            place._replace(label=self._labels[contents])
+            for contents in self._compared
+            for place in contents.users.attributes_named(name)
+            if (place.read() is None or place.read() is MISSING) and not is_cache(name)
+        ]
 
     def _compare(self, contents: Contents, is_new: bool) -> None:
         self._compared.add(contents)
@@ -89,6 +105,8 @@ class Changes:
 
     def undo(self) -> str:
         """Undo the changes, and return the first with its remedy."""
+        if self.own_queues and any(each() is not None for each in self.own_queues):
+            self._flag("leaves a queue, which another thread may read")
         changes = self._undo_settings() if self._settings else []
         for label in self._undo_variables():
             changes.append(f"{label}, which is not replicated; {_VARIABLE_REMEDY}")

@@ -16,11 +16,17 @@ class FrameWatch:
 
     Attributes:
         on_return: what to call with the result when each of those frames returns or is suspended.
+        on_call: what to call with each frame that starts, until the command ends.
     """
 
     def __init__(self) -> None:
         self.on_return: dict[FrameType, list[Callable[[Any], object]]] = {}
+        self.on_call: list[Callable[[FrameType], object]] = []
         self._on_line: dict[FrameType, list[LineHandler]] = {}
+
+    def add_return_handler(self, frame: FrameType, handler: Callable[[Any], object]) -> None:
+        """Add to `on_return`."""
+        self.on_return.setdefault(frame, []).append(handler)
 
     def add_line_handler(self, frame: FrameType, handler: LineHandler) -> bool:
         """Follow the lines of a frame. Return False if that is impossible, because a debugger or coverage does."""
@@ -55,6 +61,7 @@ class FrameWatch:
         for frame in [*self._on_line]:
             self._stop_tracing(frame)
         self.on_return.clear()
+        self.on_call.clear()
 
 
 def _ignore(*_: Any) -> None:

@@ -9,13 +9,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dis import opmap
-from functools import partial
+from functools import cached_property, partial
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from io import IOBase
 from operator import call
 from sys import _getframe, getprofile, modules, setprofile, version_info
-from types import CodeType, FrameType, MethodType, ModuleType
+from types import CodeType, FrameType, FunctionType, MethodType, ModuleType
 from typing import Any, TypeVar
+from weakref import ref
 
 from rayrdma.actors.replicated.code.packages import package_of
 from rayrdma.actors.replicated.determinism.callers import PER_PROCESS_WORK, CallerRule
@@ -31,7 +32,8 @@ from rayrdma.actors.replicated.watch.known import (
     is_outside_file,
 )
 from rayrdma.actors.replicated.watch.named_values import Names, Variable
-from rayrdma.actors.replicated.watch.outside_state import ATOMS, CACHED, MISSING, Contents, is_cache
+from rayrdma.actors.replicated.watch.outside_state import ATOMS, CACHED, MISSING, Contents, Place, is_cache
+from rayrdma.actors.replicated.watch.uses import changed_parameters
 from rayrdma.replication.state_machine.execution import Execution
 from rayrdma.replication.state_machine.interruption import find_interruption
 
@@ -133,6 +135,9 @@ class ProfileHook:
         elif self._skipped is not None:
             return
         elif event == "call":
+            if self._frames.on_call:
+                for handler in self._frames.on_call:
+                    self._inspect(handler, frame)
             if (key := id(frame.f_code)) not in self._verdicts.quiet_code and key not in self._finished:
                 self._inspect(self._verdicts.handlers.get(key) or self._learn_function, frame)
         elif event == "c_call" and type(called.__self__) not in _QUIET_TYPES:  # noqa: SIM102
@@ -169,12 +174,17 @@ class ProfileHook:
             return partial(setattr, self, "_skipped")
         if f"{module}.{code.co_qualname}" in _SETTERS:
             return lambda _: self._record().add_settings()
+        if code is cached_property.__get__.__code__:
+            return lambda frame: self._await_attributes(frame.f_locals["self"].attrname, 0, frame)
+        if module == "queue":
+            return self._on_queue
         if not known.has_function(module, code.co_qualname):
             return partial(self._on_unknown, f"calls {module}.{code.co_qualname}")
         if known.origin(module) is Origin.KNOWN:
             return None
         names = Names(code, namespace, self._verdicts.cls, known)
-        return partial(self._enter, names) if names.variables or names.missing_modules or names.may_store else None
+        needs_attention = names.variables or names.kept or names.missing_modules or names.may_store
+        return partial(self._enter, names) if needs_attention else None
 
     def _on_builtin(self, frame: FrameType, function: Any) -> None:
         verdicts, owner = self._verdicts, function.__self__
@@ -199,6 +209,14 @@ class ProfileHook:
             verdicts.quiet_functions.add(function)
         else:
             verdicts.quiet_methods.add((type(owner), function.__name__))
+
+    def _on_queue(self, frame: FrameType) -> None:
+        """Flag the use of a queue, unless the command has created it, as for a search."""
+        queue, own = frame.f_locals.get("self"), self._record().own_queues
+        if frame.f_code.co_name == "__init__" and self._is_for_method(frame):
+            own.append(ref(queue))
+        elif not any(each() is queue for each in reversed(own)):
+            self._on_unknown(f"calls queue.{frame.f_code.co_qualname}", frame)
 
     def _is_for_method(self, frame: FrameType) -> bool:
         """Return whether a frame works for the method, and not for a metric or a progress bar that wraps it."""
@@ -243,12 +261,17 @@ class ProfileHook:
             value = variable.place.read()
             if variable.is_compared:
                 changes.add_variable(key, variable.place, value)
-            if value is None:
-                # ``__init__`` follows ``__new__``, and belongs to the setup of a singleton.
-                if is_running and variable.place.name in names.setups and names.code.co_name != "__new__":
-                    self._await_setup(key, variable, names.setups[variable.place.name], frame)
+            if value is None or value is MISSING:
+                if is_running and variable.is_compared and variable.place.name in names.setups:
+                    self._await_setup([variable.place], names.setups[variable.place.name], frame)
             elif type(value) not in ATOMS and (name := self._add_contents(key, variable, value).unseen):
                 unseen.append((variable, name))
+        for variable in names.kept:
+            self._add_contents((id(variable.place.owner), variable.place.name), variable, variable.place.read())
+        for name in names.attribute_setups if is_running else ():
+            self._await_attributes(name, names.setups[name], frame)
+        if changes.released and self._on_argument not in self._frames.on_call:
+            self._frames.on_call.append(self._on_argument)
         if names.missing_modules and is_running:
             self._importing.append((names, frame))
             self._after_import()
@@ -270,20 +293,41 @@ class ProfileHook:
         self._record().add_contents(contents, variable, is_new)
         return contents
 
-    def _await_setup(self, key: tuple[int, str], variable: Variable, end: int, frame: FrameType) -> None:
-        """Watch the object that a function may put in a variable, from the end of the branch that sets it up."""
+    def _on_argument(self, frame: FrameType) -> None:
+        """Compare a large value once a function is about to change a part of it, even that of a known library."""
+        for name in changed_parameters(frame.f_code):
+            self._record().expect_store_into(frame.f_locals.get(name))
+
+    def _await_attributes(self, name: str, end: int, frame: FrameType) -> None:
+        if self._changes and (places := self._changes.unset_attributes(name)):
+            self._await_setup(places, end, frame)
+
+    def _await_setup(self, places: list[Place], end: int, frame: FrameType) -> None:
+        """Watch the objects that a function may put in variables, from the end of the branch that sets them up."""
+        waiting, at_return = dict(enumerate(places)), self._frames.add_return_handler
 
         def add(*_: Any) -> None:
-            if type(value := variable.place.read()) not in ATOMS and value is not MISSING:
-                self._inspect(self._add_contents, key, variable._replace(to_store=0), value)
+            for index, place in [*waiting.items()]:
+                if type(value := place.read()) not in ATOMS and value is not MISSING:
+                    del waiting[index]
+                    contents = Contents(value, place.origin, self._verdicts.known)
+                    self._record().add_contents(contents, Variable(place, True, to_store=0), is_new=True)
 
         def on_line(frame: FrameType) -> bool:
             if is_past := frame.f_lasti >= end:
-                add()
+                self._inspect(add)
             return is_past
 
-        self._frames.on_return.setdefault(frame, []).append(add)
-        if end:
+        def after_init(instance: Any) -> None:
+            if type(init := type(instance).__init__) is FunctionType:
+                self._frames.on_call.append(lambda each: each.f_code is init.__code__ and at_return(each, add))
+            else:
+                add()
+
+        # ``__init__`` follows ``__new__``, and belongs to the setup of a singleton.
+        is_new = frame.f_code.co_name == "__new__"
+        at_return(frame, after_init if is_new else add)
+        if end and not is_new:
             self._frames.add_line_handler(frame, on_line)
 
     def _follow_cache(self, contents: Contents) -> None:
@@ -298,7 +342,7 @@ class ProfileHook:
 
     def _on_cache_miss(self, handler: Callable[[FrameType], object] | None, frame: FrameType) -> None:
         contents = self._verdicts.caches[frame.f_code]
-        self._frames.on_return.setdefault(frame, []).append(lambda result: contents.add_results([result]))
+        self._frames.add_return_handler(frame, lambda result: contents.add_results([result]))
         if handler is not None:
             handler(frame)
 

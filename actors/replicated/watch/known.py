@@ -43,6 +43,7 @@ _UNKNOWN_PARTS = (
     *(f"pyarrow.lib.{name}" for name in ("OSFile", "MemoryMappedFile", "create_memory_map", "memory_map")),
     *("pyarrow.lib.input_stream", "pyarrow.lib.output_stream", "numpy.fromfile", "numpy.ndarray.tofile"),
     *("torch.distributed.", "torch._C._distributed", "torch.serialization.save", "torch.serialization.load"),
+    *("torch.jit._serialization.", "torch.jit._script.RecursiveScriptModule.save"),
     *("sqlalchemy.engine.base.", "sqlalchemy.pool.", "sqlalchemy.orm.session.", "sqlalchemy.orm.scoping."),
     "sqlalchemy.ext.asyncio.",
     *("platform.", "os._Environ.__iter__"),  # these are Python, but return what the process has read earlier
@@ -51,6 +52,11 @@ _UNKNOWN_PARTS = (
     *("threading.Thread.start", "concurrent.futures.thread.ThreadPoolExecutor.submit"),
 )
 """The beginnings of the full names of those parts of known packages that are unknown."""
+_QUERIES = tuple(
+    f"torch.distributed.{name}"
+    for name in ("is_available", "distributed_c10d.is_initialized", "distributed_c10d._World")
+)
+"""The exceptions to those, which every ``DataLoader`` calls."""
 STAND_INS = {
     "rayrdma.testing.user_locks.install.<locals>.record": "concurrent.futures.thread.ThreadPoolExecutor.submit",
 }
@@ -73,12 +79,12 @@ _KNOWN_NAMES = (
 )
 """The beginnings of the full names of what is known in the other standard modules."""
 _UNKNOWN_NAMES = frozenset(
-    {"builtins.input", "builtins.breakpoint", "sys.setprofile", "sys.settrace", "sys.getrefcount", "gc.get_objects"}
+    {"builtins.input", "builtins.breakpoint", "sys.setprofile", "sys.settrace", "gc.get_objects"}
     | {"time.clock_gettime", "time.clock_gettime_ns"}
 )
 _INTERNAL_NAMES = frozenset(
     {"builtins.id", "builtins.set.pop", "_thread.get_ident", "posix.cpu_count", "posix.sched_getaffinity"}
-    | {"posix.get_terminal_size"}
+    | {"posix.get_terminal_size", "sys.getrefcount"}
 )
 """These depend on the process. Known libraries use them only for their own bookkeeping."""
 _UNSEEN_MODULES = "ctypes", "_ctypes", "cffi", "_cffi_backend"
@@ -130,7 +136,9 @@ class Known:
         """Return whether a Python function is known, provided that all that it calls is."""
         if self.origin(module) is Origin.COMPILED_LIBRARY or is_unpatched(str(module)):
             return False
-        return package_of(str(module)) in self._vouched or not f"{module}.{name}".startswith(_UNKNOWN_PARTS)
+        full_name = f"{module}.{name}"
+        is_unknown = full_name.startswith(_UNKNOWN_PARTS) and not full_name.startswith(_QUERIES)
+        return not is_unknown or package_of(full_name) in self._vouched
 
     def has_compiled(self, name: str) -> bool:
         """Return whether a compiled function or class is known, whoever uses it. The name starts with its module."""

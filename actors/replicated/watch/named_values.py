@@ -9,8 +9,9 @@ import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from enum import Enum
-from functools import partial
+from functools import lru_cache, partial
 from importlib.util import resolve_name
+from inspect import unwrap
 from types import BuiltinFunctionType, CellType, CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple, cast
 
@@ -24,7 +25,7 @@ from rayrdma.actors.replicated.watch.outside_state import (
     is_cache,
     is_unknown_builtin,
 )
-from rayrdma.actors.replicated.watch.uses import Uses, names_in
+from rayrdma.actors.replicated.watch.uses import CHANGING_FUNCTIONS, Uses, names_in
 from rayrdma.replication.serde.paths import attributes_of
 
 _ATTRIBUTE_STORES = "STORE_ATTR", "DELETE_ATTR"
@@ -58,9 +59,11 @@ class Names:
         cls: the class of the actor that runs it.
     Attributes:
         variables: by the id of their owner, and their name.
+        kept: the globals that it may change without naming them, because a method keeps parts of them in ``self``.
         missing_modules: what the function imports when it runs, and may be a module that is not loaded yet.
         may_store: whether it may change anything but the actor and the objects that it creates.
         setups: for each variable that it tests, the offset at which the branch ends that sets it; 0 if there is none.
+        attribute_setups: those among them that it may set in an object outside the actor.
     """
 
     def __init__(self, code: CodeType, namespace: dict[str, Any], cls: type, known: Known) -> None:
@@ -70,11 +73,13 @@ class Names:
         self._uses = Uses(code, steps)
         class_name = code.co_qualname.rpartition(".")[0]
         is_method = code.co_varnames[:1] == ("self",) and any(base.__qualname__ == class_name for base in cls.__mro__)
-        self.may_store = self._uses.may_store_outside(is_method)
+        properties = {name for base in cls.__mro__ for name, each in vars(base).items() if type(each) is property}
+        self.may_store = self._uses.may_store_outside(is_method, properties)
         self.setups = _setups(steps)
         self._computes_names = not _COMPUTING_NAMES.isdisjoint(code.co_names)
         self._attributes = {each.argval for each in steps if each.opname.endswith(("_ATTR", "_METHOD"))}
         self._stored = {each.argval for each in steps if each.opname in (*_ATTRIBUTE_STORES, "STORE_GLOBAL")}
+        self.attribute_setups = [*self.setups.keys() & self._stored & self._attributes] * self.may_store
         if self._computes_names:  # as in ``getattr(module, "name")``
             self._attributes |= {each for each in code.co_consts if type(each) is str}
         self._seen: set[tuple[int, bool]] = set()
@@ -85,6 +90,7 @@ class Names:
         for name in dict.fromkeys(each.argval for each in steps if each.opname.endswith("_GLOBAL")):
             if name in namespace or name in self._stored:
                 self._add(Place(namespace, name, f"the global {name}", self._origin))
+        self.kept = [*self._kept_variables(cls)] if is_method else []
         for module in filter(None, map(sys.modules.get, imports)):
             self._add_members(module)
             if self._computes_names:
@@ -108,6 +114,13 @@ class Names:
         for function in _functions_with(code, namespace, (*owners, *classes)):
             self._add_captured(function)
 
+    def _kept_variables(self, cls: type) -> Iterator[Variable]:
+        for namespace, keeper in _methods_of(cls):
+            origin = self._known.origin(namespace.get("__name__"))
+            for name, lookups in self._uses.changes_kept_by(keeper).items():
+                if type(namespace.get(name)) not in ATOMS and origin is Origin.USER and not is_cache(name):
+                    yield Variable(Place(namespace, name, f"the global {name}", origin), True, lookups, math.inf)
+
     def _add(self, place: Place, may_store: bool = True) -> None:
         # The closure of a dataclass's ``__init__`` has the user's default factories under generated names.
         if _GENERATED_NAME.match(place.name) and (type(place.owner) is not CellType or place.name == "__classdict__"):
@@ -128,6 +141,7 @@ class Names:
         is_stored = may_store and place.name in self._stored
         is_constant = type(value) in ATOMS or isinstance(value, ModuleType | FunctionType | Enum)
         if isinstance(value, BuiltinFunctionType) and isinstance(value.__self__, ModuleType | type | None):
+            self.may_store |= value.__name__ in CHANGING_FUNCTIONS  # it may have been imported under another name
             # The hook gets no event if other compiled code calls it.
             is_constant = _COMPILED_CALLERS.isdisjoint(self.code.co_names) or not is_unknown_builtin(value, self._known)
         is_constant |= isinstance(value, property | classmethod | staticmethod)
@@ -194,14 +208,26 @@ class Names:
             self._add(Place(cell, name, f"the variable {name} of {code.co_qualname}", self._origin))
 
 
+@lru_cache(maxsize=256)
+def _methods_of(cls: type) -> list[tuple[dict[str, Any], Uses]]:
+    """Return the globals and the uses of each method. An actor starts from a copy of what its constructor keeps."""
+    members = (each for base in cls.__mro__ for name, each in vars(base).items() if name != "__init__")
+    methods = [unwrap(each) for each in members if type(each) is FunctionType]
+    codes = [(each.__globals__, each.__code__) for each in methods if type(each) is FunctionType]
+    return [(namespace, Uses(code, [*dis.get_instructions(code)])) for namespace, code in codes]
+
+
 def _setups(steps: list[dis.Instruction]) -> dict[str, int]:
     """Find the tests of variables, as in ``if model is None: model = load()``. See `Names.setups`."""
     found: dict[str, int] = {}
     for index, step in enumerate(steps):
-        jump = next((each for each in steps[index + 1 : index + 4] if "_IF_" in each.opname), None)
-        if jump is not None and step.opname in ("LOAD_GLOBAL", "LOAD_ATTR", "LOAD_DEREF"):
-            branch = (each for each in steps[index:] if each.offset < jump.argval)
+        is_text = step.opname == "LOAD_CONST" and type(step.argval) is str  # as in ``hasattr(cls, "model")``
+        jump = next((each for each in steps[index + 1 : index + 4 + is_text] if "_IF_" in each.opname), None)
+        if jump is not None and (is_text or step.opname in ("LOAD_GLOBAL", "LOAD_ATTR", "LOAD_DEREF")):
+            branch = [each for each in steps[index:] if jump.offset < each.offset < jump.argval]
             is_set = any(each.opname.startswith("STORE_") and each.argval == step.argval for each in branch)
+            # As in ``if model is None: load()``.
+            is_set |= jump.opname.endswith("_NOT_NONE") and any(each.opname == "CALL" for each in branch)
             found[step.argval] = found.get(step.argval) or jump.argval * is_set
     return found
 

@@ -1,6 +1,16 @@
 """Compares values outside the instance before and after a call, and undoes what it has changed (rule E8).
 
-No snapshot has those values, so a replica that starts from one would lose the change.
+No snapshot has those values, so a replica that starts from one would lose the change. A change of a part that
+only has a summary, such as an array, is refused but not undone.
+
+These changes are not found:
+
+* Those through a reference that the instance holds, unless its methods name the global and store into it themselves,
+  as in ``self.row = ROWS[key]`` and ``self.row["n"] += 1``. Finding all would compare every table in every call.
+* Those inside a known library's variables, such as ``sys.path``, or in its objects, unless `summaries` or
+  `_HELD_ATTRIBUTES` covers them. Nothing tells such a change from a cache. The same goes for an Enum's members.
+* Those that compiled code makes in a large value, unless `uses` lists the function.
+* Those in a tensor's gradient, through its ``data`` beyond the first bytes, or inside an object in a DataFrame's cell.
 """
 
 from __future__ import annotations
@@ -8,16 +18,14 @@ from __future__ import annotations
 import math
 import re
 from _thread import _local as local
-from array import array
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from enum import Enum
 from functools import cached_property, lru_cache, partial
 from gc import get_referents
-from io import BytesIO, IOBase, StringIO
-from itertools import chain, count, islice
-from random import Random
+from io import IOBase
+from itertools import chain, islice
 from types import (
     BuiltinFunctionType,
     CellType,
@@ -28,9 +36,9 @@ from types import (
     SimpleNamespace,
 )
 from typing import Any, NamedTuple
-from zlib import crc32
 
 from rayrdma.actors.replicated.watch.known import Known, Origin, builtin_name
+from rayrdma.actors.replicated.watch.summaries import inherits, summarizer
 from rayrdma.model.containers import Containers, items_of
 from rayrdma.model.memos import slots_of
 
@@ -39,7 +47,6 @@ ATOMS = frozenset((type(None), bool, int, float, complex, str, bytes))
 CACHED = type(lru_cache(int))
 MAX_ALWAYS_COMPARED = 256
 """A value with more items than this is not compared just because it is passed on, but only if code may store."""
-_BYTES_PER_ITEM = 256
 _CONTAINERS = dict, list, set, deque
 _ALL_CONTAINERS = *_CONTAINERS, tuple, frozenset
 _PLAIN_CONTAINERS = frozenset(_ALL_CONTAINERS)
@@ -49,6 +56,12 @@ _TRANSPARENT = *_ALL_CONTAINERS, *_BOUND_METHODS, partial, FunctionType, CACHED
 _VALUE_MODULES = "datetime", "decimal", "fractions", "re", "uuid"
 _HOLDER_PACKAGES = "argparse", "collections", "configparser", "csv", "sortedcontainers"
 """Their objects only hold the user's values, and so have no caches."""
+_HELD_ATTRIBUTES = {
+    "networkx.classes.graph": ("graph", "_node", "_adj", "_pred"),
+    "torch.nn.modules.module": ("_parameters", "_buffers", "_modules"),
+    "torch.optim.optimizer": ("param_groups", "state"),
+}
+"""Where other objects hold the user's values, by the module of their base class."""
 _CACHE_NAME = re.compile(r"cache|memo(?!r)", re.IGNORECASE)
 
 
@@ -133,7 +146,8 @@ class _Namespace(NamedTuple):
 
     def places(self) -> Iterator[tuple[Place, Any]]:
         for name in self.before | dict(self.owner if type(self.owner) is dict else vars(self.owner)):
-            if _is_compared(name) and not isinstance(getattr(self.kind, name, None), cached_property):
+            is_mode = name == "training" and hasattr(self.kind, "eval")  # code calls ``eval()`` before each inference
+            if _is_compared(name) and not (is_mode or isinstance(getattr(self.kind, name, None), cached_property)):
                 yield Place(self.owner, name, "", Origin.USER), self.before.get(name, MISSING)
 
 
@@ -175,6 +189,11 @@ class _Parts:
             return False
         return not self.checksums or all(read() == before for read, before in self.checksums)
 
+    def attributes_named(self, name: str) -> list[Place]:
+        """Return an attribute of each object, whether or not that has it yet."""
+        places = [place for place, _ in self.attributes if place.name == name]
+        return places + [Place(each.owner, name, "", Origin.USER) for each in self.namespaces]
+
     def has_changed(self, undoes: bool, is_strict: bool = False) -> bool:
         """Return whether a part has changed. Only if ``is_strict`` does setting up an attribute on first use count."""
         places = chain(self.attributes, *(each.places() for each in self.namespaces))
@@ -213,6 +232,10 @@ class Contents:
     def is_for(self, value: Any) -> bool:
         """Return whether this is a record of a value."""
         return self.value is value or (type(value) is type(self.value) is Members and self.value.owner is value.owner)
+
+    def holds(self, value: Any) -> bool:
+        """Return whether a value is one of the parts."""
+        return id(value) in self._seen
 
     def add_results(self, returned: list[Any] | None = None) -> None:
         """Record the results that a cached function has got since, or is about to get."""
@@ -261,7 +284,8 @@ class Contents:
             if kind.__module__ in _VALUE_MODULES or issubclass(kind, Enum):
                 return [], owner
             if owner is Origin.USER and not _is_holder(kind) and not issubclass(kind, _TRANSPARENT):
-                owner = self._known.origin(kind.__module__) if _summarizer(part) is None else owner
+                is_users = summarizer(part) or (_held_attributes(kind) and self._is_known(kind))
+                owner = owner if is_users else self._known.origin(kind.__module__)
             # A subclass may run any code in a lookup.
             self.depth = self.depth if kind is defaultdict else math.inf
         parts = self.users if owner is Origin.USER else self.libraries
@@ -279,6 +303,9 @@ class Contents:
             held = []
         self.size += len(held) + 1
         return held, owner
+
+    def _is_known(self, kind: type) -> bool:
+        return self._known.origin(kind.__module__) is Origin.KNOWN
 
     def _unseen_name(self, part: Any) -> str:
         # A function that compiled code calls, such as the one in a partial, gets no event.
@@ -302,13 +329,13 @@ class Contents:
         if kind is FunctionType:
             module = part.__globals__.get("__name__")  # a library's decorator takes on the user's ``__module__``
             return self._add_function(part, parts) if known.origin(module) is Origin.USER else []
-        if (read := _summarizer(part)) is not None:
+        if (found := summarizer(part)) is not None:
+            read, cost = found
             # A computed name may lead to any variable, so naming them all does not count as advancing an iterator.
             if read is not object or type(self.value) is not Members:
-                is_large = type(read) is partial and read.func is _checksum
                 if self._is_compared:
-                    (parts.checksums if is_large else parts.signs).append(_Summary(read, read()))
-                self.size += memoryview(part).nbytes // _BYTES_PER_ITEM if is_large else 0
+                    (parts.checksums if cost else parts.signs).append(_Summary(read, read()))
+                self.size += cost
         elif issubclass(kind, partial):
             return [part.func, *part.args, *part.keywords.values()]
         elif issubclass(kind, _BOUND_METHODS):
@@ -317,9 +344,13 @@ class Contents:
             return get_referents(part)
         elif kind is Members:
             return self._add_namespace(part.owner, object, parts)
-        elif _is_holder(kind) or known.origin(kind.__module__) is not Origin.KNOWN:
+        elif _is_holder(kind) or not self._is_known(kind):
+            if inherits(kind, "sortedcontainers.sortedlist") and part and not part._index:
+                part._build_index()  # otherwise a lookup by position would
             slots = [Place(part, each.__name__, "", Origin.USER) for each in _slots_of(kind)]
             return self._add_places(slots, parts) + self._add_namespace(_dict_of(part), kind, parts)
+        else:
+            return self._add_places([Place(part, name, "", Origin.USER) for name in _held_attributes(kind)], parts)
         return []
 
     def _add_function(self, function: FunctionType, parts: _Parts) -> list[Any]:
@@ -382,58 +413,9 @@ def _cached_results(function: Any, count: int) -> list[Any]:
     return [each for each in held[:position] if id(each) not in keys]
 
 
-def _checksum(part: Any) -> int:
-    view = memoryview(part)
-    return crc32(view if view.c_contiguous else view.tobytes())
-
-
-def _database_version(connection: Any) -> object:
-    with suppress(Exception):  # it is closed, or belongs to another thread
-        return connection.total_changes, _query(connection, "PRAGMA schema_version")
-    return None
-
-
-def _is_in_memory(connection: Any) -> bool:
-    with suppress(Exception):
-        return not any(file for _, _, file in _query(connection, "PRAGMA database_list"))
-    return False
-
-
-def _query(connection: Any, statement: str) -> list[Any]:
-    cursor = connection.cursor()
-    cursor.row_factory = None
-    return [*cursor.execute(statement)]
+def _held_attributes(kind: type) -> list[str]:
+    return [name for base in kind.__mro__ for name in _HELD_ATTRIBUTES.get(base.__module__, ())]
 
 
 def _is_holder(kind: type) -> bool:
     return kind in (SimpleNamespace, local, Members) or str(kind.__module__).partition(".")[0] in _HOLDER_PACKAGES
-
-
-def _summarizer(part: Any) -> Callable[[], object] | None:
-    """Return a function whose result changes with a counter, a generator, an array or a database; else None."""
-    kind = type(part)
-    if kind is count:
-        return part.__repr__  # type: ignore[no-any-return]
-    if kind in (StringIO, BytesIO):
-        return part.tell  # type: ignore[no-any-return]
-    if kind is Random:
-        return part.getstate  # type: ignore[no-any-return]
-    if str(kind.__module__).startswith("numpy.random.") and hasattr(kind, "random"):
-        bits = getattr(part, "bit_generator", None) or part._bit_generator
-        return lambda: [bytes(each) if hasattr(each, "shape") else each for each in _leaves(bits.state)]
-    if issubclass(kind, bytearray | array) or hasattr(kind, "__array_interface__"):
-        with suppress(ValueError, TypeError):  # not every array offers a view
-            memoryview(part).release()
-            return partial(_checksum, part)
-    if kind.__module__ == "sqlite3" and kind.__name__ in ("Connection", "Cursor"):
-        connection = getattr(part, "connection", part)
-        return partial(_database_version, connection) if _is_in_memory(connection) else None
-    if hasattr(kind, "__length_hint__"):
-        return part.__length_hint__  # type: ignore[no-any-return]
-    # Nothing shows how far any other iterator has come, so naming one counts as advancing it.
-    return object if hasattr(kind, "__next__") and kind.__module__ in ("builtins", "itertools") else None
-
-
-def _leaves(state: dict[str, Any]) -> Iterator[Any]:
-    for value in state.values():
-        yield from _leaves(value) if isinstance(value, dict) else [value]

@@ -11,7 +11,8 @@ import math
 import re
 from collections import defaultdict
 from collections.abc import Iterator
-from itertools import pairwise
+from functools import lru_cache
+from itertools import pairwise, product
 from types import CodeType
 
 from rayrdma.replication.executor.apparent_writes import CHANGING_NAMES
@@ -23,11 +24,11 @@ _NEW: Path = ("<new>",)
 _UNKNOWN: Path = ("<unknown>",)
 _NULL: Path = ("<null>",)
 """What the interpreter puts beside a function that is not a method."""
-_CHANGING_FUNCTIONS = frozenset(
+CHANGING_FUNCTIONS = frozenset(
     {"heapify", "heappop", "heappush", "heappushpop", "heapreplace", "insort", "insort_left", "insort_right"}
     | {"shuffle", "setattr", "delattr", "setitem", "delitem", "iadd", "iconcat", "ior", "methodcaller", "pack_into"}
     | {"readinto", "copyto", "fill_diagonal", "place", "put", "put_along_axis", "putmask", "at", "exec", "eval"}
-    | {"__setattr__", "__delattr__", "__setitem__", "__delitem__"}
+    | {"__setattr__", "__delattr__", "__setitem__", "__delitem__", "isub", "iand", "ixor", "imul", "itruediv"}
 )
 """These change an argument."""
 _CHANGING_METHODS = CHANGING_NAMES | {
@@ -35,6 +36,7 @@ _CHANGING_METHODS = CHANGING_NAMES | {
     *("fill", "partition", "resize", "byteswap", "frombytes", "fromlist"),
 }
 _ITEM_METHODS = "get", "setdefault", "pop"
+_KEEPING_METHODS = "append", "appendleft", "insert", "setdefault"
 _IGNORED = "NOP", "EXTENDED_ARG", "PRECALL", "KW_NAMES", "NOT_TAKEN", "RESUME", "TO_BOOL", "FOR_ITER"
 _CONSTANTS = "LOAD_CONST", "LOAD_SMALL_INT"
 _RESULTS_OF_READS = "CONTAINS_OP", "COMPARE_OP", "IS_OP", "UNARY_NOT", "UNARY_NEGATIVE"
@@ -49,7 +51,7 @@ class Uses:
         self._stack: list[Path] = []
         self._sources: dict[str, set[Path]] = defaultdict(set)  # what is assigned to each local variable
         self._targets: set[Path] = set()
-        self._kept: set[Path] = set()  # what is stored in an attribute or an item
+        self._kept: set[tuple[Path, Path]] = set()  # each attribute or item, with what is stored in it
         self._released: set[Path] = {(name,) for name in code.co_cellvars}  # other code may get hold of these
         for step in steps:
             if step.is_jump_target and step.opname != "FOR_ITER":  # another branch may leave other values
@@ -61,12 +63,28 @@ class Uses:
             self._targets.add(_UNKNOWN)
         self._targets = {each for path in self._targets for each in self._origins(path)}
         self._released = {each for path in self._released for each in self._origins(path)}
-        self._kept = {each for path in self._kept for each in self._origins(path)}
+        self._kept = {each for to, value in self._kept for each in product(self._origins(to), self._origins(value))}
+        # After ``self.row = ROWS[key]``, a store into ``self.row`` is one into the table.
+        self._targets |= self._targets_behind(self)
+
+    def _targets_behind(self, keeper: Uses) -> set[Path]:
+        aliases = [(place, value) for place, value in keeper._kept if value not in (_NEW, _UNKNOWN)]
+        paths = self._targets
+        return {value + path[len(place) :] for place, value in aliases for path in paths if path[: len(place)] == place}
+
+    def changes_kept_by(self, keeper: Uses) -> dict[str, float]:
+        """Return `lookups_before_store` for what another method keeps in ``self``, and this one changes there."""
+        paths = {path for path in self._targets_behind(keeper) if path[0] not in keeper._code.co_varnames}
+        return {path[0]: _fewest_lookups(path[0], paths) for path in paths}
 
     def lookups_before_store(self, name: str) -> float:
         """Return how many lookups lead from a name to what the function changes; infinite if it changes nothing."""
-        is_kept = any(path[-1] == name for path in self._kept)  # then a store through ``self`` may change it
+        is_kept = any(path[-1] == name for _, path in self._kept)  # then a store through ``self`` may change it
         return 0 if is_kept else _fewest_lookups(name, self._targets)
+
+    def changes(self, parameter: str) -> bool:
+        """Return whether the function stores into a parameter's value, or a part of it."""
+        return any(path[0] == parameter for path in self._targets)
 
     def lookups_before_release(self, name: str) -> float:
         """Return how many lookups lead from a name to what the function passes on, returns or puts somewhere."""
@@ -77,8 +95,14 @@ class Uses:
         paths = self._released | self._targets
         return any(path[-1] == name for path in self._released) or any((name, "__dict__") in pairwise(p) for p in paths)
 
-    def may_store_outside(self, is_actors_method: bool) -> bool:
-        """Return whether the function may change anything but its actor and the objects that it creates."""
+    def may_store_outside(self, is_actors_method: bool, properties: set[str]) -> bool:
+        """Return whether the function may change anything but its actor and the objects that it creates.
+
+        Args:
+            properties: those of the actor, which may return a value from outside.
+        """
+        if any(not properties.isdisjoint(path[1:2]) for path in self._targets):
+            return True
         first = self._code.co_varnames[: min(1, self._code.co_argcount)]
         own = {_NEW, first} if self._code.co_name in ("__init__", "__post_init__") else {_NEW}
         return any(path not in own and not (is_actors_method and path[:1] == first) for path in self._targets)
@@ -99,7 +123,7 @@ class Uses:
         elif name in ("LOAD_GLOBAL", "LOAD_DEREF", "LOAD_ATTR", "LOAD_METHOD"):
             is_attribute = name in ("LOAD_ATTR", "LOAD_METHOD")
             owner = self._pop() if is_attribute else ()
-            if step.argval in _CHANGING_FUNCTIONS:
+            if step.argval in CHANGING_FUNCTIONS:
                 self._targets.add(_UNKNOWN)
             elif is_attribute and step.argval in _CHANGING_METHODS:
                 self._targets.add(owner)
@@ -126,9 +150,10 @@ class Uses:
                 self._targets.add(_UNKNOWN)
         elif name in ("STORE_ATTR", "STORE_SUBSCR", "STORE_SLICE", "DELETE_ATTR", "DELETE_SUBSCR"):
             self._release({"ATTR": 0, "SUBSCR": 1, "SLICE": 2}[name.partition("_")[2]])
-            self._targets.add(self._pop())
+            self._targets.add(target := self._pop())
             if name.startswith("STORE_"):
-                self._kept.add(value := self._pop())
+                value = self._pop()
+                self._kept.add(((*target, step.argval if name == "STORE_ATTR" else _ITEM), value))
                 self._released.add(value)
         elif name == "BINARY_OP" and step.argrepr.endswith("="):  # ``+=`` changes a list or an array in place
             self._release(1)
@@ -167,10 +192,14 @@ class Uses:
         pair = self._pop(), self._pop()
         function = pair[1] if pair[0] == _NULL else pair[0]
         result = _UNKNOWN
+        if arguments and function[1:] and function[-1] in _KEEPING_METHODS:
+            self._kept.add(((*function[:-1], _ITEM), arguments[-1]))
         if function == ("len",):
             arguments, result = [], _NEW
         elif function == ("getattr",) and arguments[1:] and arguments[1][:1] == _NEW and arguments[1][1:]:
             self._released.add((*arguments.pop(0), arguments[0][1]))  # the result, which may also be the default
+        elif function == ("getattr",) and arguments:  # it may get any method
+            self._targets.add(arguments[0])
         elif function[1:] and function[-1] in _ITEM_METHODS:
             result = (*function[:-1], _ITEM)
         elif function[1:] and function[-1] in ("items", "values", "keys"):
@@ -190,6 +219,13 @@ class Uses:
         elif name not in followed:
             for source in self._sources.get(name, ()):
                 yield from self._origins(source + path[1:], followed | {name})
+
+
+@lru_cache(maxsize=4096)
+def changed_parameters(code: CodeType) -> list[str]:
+    """Return the parameters of a function whose values it may change itself."""
+    uses = Uses(code, [*dis.get_instructions(code)])
+    return [name for name in code.co_varnames[: code.co_argcount + code.co_kwonlyargcount] if uses.changes(name)]
 
 
 def names_in(step: dis.Instruction) -> tuple[str, ...]:

@@ -2,6 +2,7 @@
 
 import atexit
 import collections
+import configparser
 import contextvars
 import dataclasses
 import functools
@@ -13,6 +14,7 @@ import sqlite3
 import sys
 import threading
 import types
+from heapq import heappush as push
 
 import numpy as np
 
@@ -40,7 +42,10 @@ ROWS = {n: {"price": n, "tags": []} for n in range(1000)}
 LARGE_GROUPS = {"all": collections.defaultdict(list, {-n: [] for n in range(1000)})}
 MATRIX = np.zeros((300, 300))
 HEAPS = [[0] for _ in range(1000)]
-_lazy = _inline = None
+DAYS = np.zeros(3, "datetime64[D]")
+SECTIONS = configparser.ConfigParser()
+SECTIONS.read_dict({f"section {n}": {} for n in range(300)})
+_lazy = _inline = _loaded = None
 
 
 def idiom(function):
@@ -75,6 +80,44 @@ class Order:
     number: int = dataclasses.field(default_factory=itertools.count(1).__next__)
 
 
+class Application:
+    def __init__(self):
+        self._users = None
+
+    @property
+    def users(self):
+        if self._users is None:
+            self._users = Registry()
+            self._users.names.append("part of the setup")
+        return self._users
+
+    @functools.cached_property
+    def groups(self):
+        return Registry()
+
+
+class Singleton:
+    _instance = None
+
+    def __new__(cls):
+        if cls._instance is None:
+            cls._instance = super().__new__(cls)
+            cls._instance.names = []
+        return cls._instance
+
+
+class SingletonWithInit:
+    def __new__(cls):
+        if not hasattr(cls, "_instance"):
+            cls._instance = super().__new__(cls)
+        return cls._instance
+
+    def __init__(self):
+        if not hasattr(self, "names"):
+            self.names = ["part of the setup"]
+
+
+APPLICATION = Application()
 REGISTRY, STATISTICS, PRICES = Registry(), Statistics(), collections.UserDict()
 REGISTRIES = [Registry() for _ in range(1000)]
 
@@ -179,6 +222,14 @@ IDIOMS |= {
     "one_of_many_heaps": lambda n: heapq.heappush(HEAPS[500], n),
     "view_of_a_large_array": lambda n: _increase(MATRIX[200], 0),
     "output_of_numpy": lambda n: np.subtract(MATRIX, n, out=MATRIX).size,
+    "array_of_days": lambda n: DAYS.fill(DAYS[0] + np.timedelta64(n, "D")),
+    "renamed_function": lambda n: push(HEAPS[500], n),
+    "computed_method": lambda n: getattr(HEAPS[500], "APPEND".lower())(n),
+    "unlisted_function": lambda n: SECTIONS.set("section 5", "limit", str(n)),
+    "lazy_attribute": lambda n: APPLICATION.users.names.append(n),
+    "cached_property": lambda n: APPLICATION.groups.names.append(n),
+    "singleton_by_new": lambda n: Singleton().names.append(n),
+    "singleton_by_new_and_init": lambda n: SingletonWithInit().names.append(n),
     "environment": lambda n: os.environ.update(RAYRDMA_TEST_IDIOM=str(n)),
     "numpy_errors": lambda n: np.seterr(divide="raise"),
 }
@@ -237,6 +288,25 @@ def singleton_that_is_set_up_in_place(n):
     if _inline is None:
         _inline = Registry()
     _inline.latest = n
+
+
+def _load():
+    global _loaded
+    _loaded = Registry()
+
+
+@idiom
+def singleton_that_a_helper_sets_up(n):
+    if _loaded is None:
+        _load()
+    _loaded.names.append(n)
+
+
+@idiom
+def singleton_of_a_thread(n):
+    if not hasattr(LOCAL, "registry"):
+        LOCAL.registry = Registry()
+    LOCAL.registry.names.append(n)
 
 
 @idiom

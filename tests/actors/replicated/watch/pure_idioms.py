@@ -295,6 +295,25 @@ def archive_in_memory(n):
     return buffer.getvalue()
 
 
+class Catalog:
+    _instance = None
+
+    def __new__(cls):
+        if cls._instance is None:
+            cls._instance = super().__new__(cls)
+            cls._instance.is_ready = False
+        return cls._instance
+
+    def __init__(self):
+        if not self.is_ready:
+            self.is_ready, self.names = True, ["a"]
+
+
+@idiom
+def singleton_that_init_sets_up(n):
+    return Catalog().names * n
+
+
 @idiom
 def pandas_tables(n):
     import pandas as pd
@@ -320,6 +339,22 @@ def torch_training(n):
     layer(torch.ones(n, 2)).sum().backward()
     optimizer.step()
     return layer.weight.tolist()
+
+
+@idiom
+def torch_batches(n):
+    from torch.utils.data import DataLoader
+
+    return [batch.tolist() for batch in DataLoader(range(n), batch_size=2)]
+
+
+@idiom
+def local_queue(n):
+    from queue import PriorityQueue
+
+    frontier = PriorityQueue()
+    frontier.put(n)
+    return frontier.get()
 
 
 @idiom

@@ -1,6 +1,7 @@
 """Which calls run without the hook, and which large values are not compared. Both depend on Python's bytecode."""
 
 import bisect
+import random
 import sys
 
 import pytest
@@ -89,6 +90,23 @@ class Shop:
         self.prices = PRICES
         self.prices[n] += 1
 
+    def select(self, n):
+        self.selected = [None]
+        self.selected.append(ROWS[n])
+
+    def change_of_a_kept_row(self, n):
+        self.selected[-1]["price"] += n
+
+    @property
+    def rows(self):
+        return ROWS
+
+    def change_through_a_property(self, n):
+        self.rows[n]["price"] += 1
+
+    def sample(self, n):
+        self.orders["a"][n] = random.sample(BOUNDS, 2)
+
 
 def run(method, argument=1, watch=None):
     """Return what the hook has flagged or refused."""
@@ -108,18 +126,27 @@ def test_a_similar_method_that_reaches_other_code_is_watched(way):
     assert (run("add", Address()) if way == "argument" else run(f"through_{way}")) == "calls id"
 
 
-@pytest.mark.parametrize("method", ["flat_lookup", "lookup_in_a_row", "lookup_by_a_helper"])
+@pytest.mark.parametrize("method", ["flat_lookup", "lookup_in_a_row", "lookup_by_a_helper", "sample"])
 def test_reading_a_large_table_does_not_compare_it(method, monkeypatch):
     monkeypatch.setattr(Contents, "has_same_items", lambda _: pytest.fail("the table was compared"))
     assert not run(method)
 
 
-@pytest.mark.parametrize("method", ["change_by_a_helper", "change_through_self"])
+@pytest.mark.parametrize("method", ["change_by_a_helper", "change_through_self", "change_through_a_property"])
 def test_a_change_of_a_large_table_is_undone(method, monkeypatch):
     monkeypatch.setattr(sys.modules[__name__], "PRICES", PRICES.copy())
     monkeypatch.setitem(ROWS, 1, {"price": 1})
     assert run(method).startswith("the global")
     assert (ROWS[1], PRICES[1]) == ({"price": 1}, 1)
+
+
+def test_a_change_of_a_row_that_an_earlier_call_has_kept_is_undone(monkeypatch):
+    monkeypatch.setitem(ROWS, 1, {"price": 1})
+    shop, watch = Shop(), hook.ProfileHook(Execution())
+    shop.select(1)  # as in a replay, before this replica became the leader
+    watch.run(Shop, shop.change_of_a_kept_row, (1,), {})
+    assert watch.undo_changes().startswith("the global ROWS")
+    assert ROWS[1] == {"price": 1}
 
 
 def test_what_other_code_has_changed_in_a_large_table_is_neither_blamed_on_a_call_nor_undone(monkeypatch):

@@ -60,6 +60,7 @@ UNKNOWN = {
     "file_status": lambda n: os.path.exists("/"),
     "older_thread": lambda n: OPEN["pool"].submit(int, n).result(),
     "queue": lambda n: OPEN["queue"].put(n),
+    "queue_that_remains": lambda n: _cached_queues.append(queue.Queue()),
     "new_thread": in_new_thread,
     "ctypes": lambda n: LIBC.rand(),
     "rust": new_key,
@@ -80,7 +81,7 @@ def actor_for(function, **attributes):
     return LedActor(kind, host=Host(new_watch=ProfileHook))
 
 
-_cache_of_idioms = []
+_cache_of_idioms, _cached_queues = [], []
 
 
 class Stored:

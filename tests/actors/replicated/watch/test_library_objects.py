@@ -1,0 +1,117 @@
+"""A change inside a library's table, model or graph is refused, and ordinary use of one is not flagged."""
+
+import sys
+
+import pytest
+
+from rayrdma.actors.replicated.determinism.install import installed
+from rayrdma.actors.replicated.watch.hook import ProfileHook
+from rayrdma.replication.state_machine.execution import Execution
+
+pytestmark = pytest.mark.slow
+pd, torch, nx, sortedcontainers = map(pytest.importorskip, ["pandas", "torch", "networkx", "sortedcontainers"])
+VALUE = None
+
+
+def table(rows):
+    days = pd.date_range("2020", periods=rows, freq="s")
+    types = {"count": "Int64", "kind": "category"}
+    return pd.DataFrame(
+        {"n": range(rows), "x": float("nan"), "text": "a", "day": days, "count": 1, "kind": "a"}
+    ).astype(types)
+
+
+class Network(torch.nn.Module):
+    def __init__(self):
+        super().__init__()
+        self.layers = torch.nn.Sequential(torch.nn.Linear(2, 2), torch.nn.BatchNorm1d(2))
+
+    def forward(self, inputs):
+        return self.layers(inputs)
+
+
+def new_row():
+    VALUE.loc[len(VALUE)] = VALUE.iloc[0]
+
+
+def new_column():
+    VALUE["new"] = 1
+
+
+def cell(column, value):
+    def change():
+        VALUE.loc[2, column] = value
+
+    return change
+
+
+def analysis():
+    copy = VALUE[VALUE.n > 0].copy()
+    copy["new"] = copy.text.str.upper()
+    copy.loc[1, "n"] = 5
+    return VALUE.groupby("kind", observed=True).n.sum(), VALUE.day.dt.day, VALUE.head().to_numpy(), str(VALUE)
+
+
+def inference():
+    VALUE.eval().to("cpu")
+    VALUE(torch.ones(2, 2)).sum().backward()
+
+
+def optimizer():
+    layer = torch.nn.Linear(2, 1)
+    layer(torch.ones(2)).backward()
+    return torch.optim.SGD(layer.parameters(), lr=0.1)
+
+
+def verdict(value, function, monkeypatch):
+    monkeypatch.setattr(sys.modules[__name__], "VALUE", value)
+    watch = ProfileHook(Execution())
+    with installed():
+        watch.run(object, function, (), {})
+        return watch.undo_changes() or watch._execution.effect
+
+
+TABLE_CHANGES = {
+    "row": new_row,
+    "column": new_column,
+    "number": cell("n", -1),
+    "text": cell("text", "b"),
+    "day": cell("day", pd.Timestamp("2021")),
+    "count": cell("count", None),
+    "in_place": lambda: VALUE.fillna({"x": 0}, inplace=True),
+}
+OTHER_CHANGES = {
+    "series": (lambda: pd.Series([1, 2]), lambda: VALUE.update(pd.Series([3]))),
+    "tensor": (lambda: torch.zeros(1000), lambda: VALUE[900:].add_(1)),
+    "data": (lambda: torch.zeros(1000), lambda: VALUE.data.add_(1)),
+    "generator": (torch.Generator, lambda: torch.rand(1, generator=VALUE)),
+    "statistics": (Network, lambda: VALUE(torch.ones(2, 2))),
+    "optimizer": (optimizer, lambda: VALUE.step()),
+    "graph": (lambda: nx.path_graph(1000), lambda: nx.set_node_attributes(VALUE, 1, "weight")),
+}
+READS = {
+    "small_table": (lambda: table(3), analysis),
+    "large_table": (lambda: table(5000), analysis),
+    "network": (Network, inference),
+    "graph": (lambda: nx.path_graph(5), lambda: (nx.shortest_path(VALUE, 0, 3), VALUE.degree[1], [*VALUE.edges])),
+    "sorted_list": (lambda: sortedcontainers.SortedList(range(5000)), lambda: VALUE[2500]),
+}
+
+
+@pytest.mark.filterwarnings("ignore:.*inplace")
+@pytest.mark.parametrize("rows", [3, 5000])
+@pytest.mark.parametrize("name", TABLE_CHANGES)
+def test_a_change_of_a_data_frame_is_refused(name, rows, monkeypatch):
+    assert verdict(table(rows), TABLE_CHANGES[name], monkeypatch).startswith("the global VALUE")
+
+
+@pytest.mark.parametrize("name", OTHER_CHANGES)
+def test_a_change_of_another_object_is_refused(name, monkeypatch):
+    create, change = OTHER_CHANGES[name]
+    assert verdict(create(), change, monkeypatch).startswith("the global VALUE")
+
+
+@pytest.mark.parametrize("name", READS)
+def test_reading_one_is_neither_refused_nor_flagged(name, monkeypatch):
+    create, read = READS[name]
+    assert not verdict(create(), read, monkeypatch)
