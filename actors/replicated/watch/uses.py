@@ -22,12 +22,14 @@ Path = tuple[str, ...]
 _ITEM = "[]"
 _NEW: Path = ("<new>",)
 _UNKNOWN: Path = ("<unknown>",)
+_COMPUTED = "<computed>"
+"""Precedes the path of a value of which ``getattr`` has returned an unknown attribute."""
 _NULL: Path = ("<null>",)
 """What the interpreter puts beside a function that is not a method."""
 CHANGING_FUNCTIONS = frozenset(
     {"heapify", "heappop", "heappush", "heappushpop", "heapreplace", "insort", "insort_left", "insort_right"}
     | {"shuffle", "setattr", "delattr", "setitem", "delitem", "iadd", "iconcat", "ior", "methodcaller", "pack_into"}
-    | {"readinto", "copyto", "fill_diagonal", "place", "put", "put_along_axis", "putmask", "at", "exec", "eval"}
+    | {"readinto", "copyto", "fill_diagonal", "place", "put", "put_along_axis", "putmask", "exec", "eval"}
     | {"__setattr__", "__delattr__", "__setitem__", "__delitem__", "isub", "iand", "ixor", "imul", "itruediv"}
 )
 """These change an argument."""
@@ -51,6 +53,7 @@ class Uses:
         self._stack: list[Path] = []
         self._sources: dict[str, set[Path]] = defaultdict(set)  # what is assigned to each local variable
         self._targets: set[Path] = set()
+        self._called: set[Path] = set()
         self._kept: set[tuple[Path, Path]] = set()  # each attribute or item, with what is stored in it
         self._released: set[Path] = {(name,) for name in code.co_cellvars}  # other code may get hold of these
         for step in steps:
@@ -58,9 +61,11 @@ class Uses:
                 self._release(len(self._stack))
             if step.opname not in _IGNORED and not (self._load(step) or self._store(step) or self._compute(step)):
                 self._release(len(self._stack))
-        # The argument ``out`` of NumPy's functions.
-        if any(type(each) is tuple and "out" in each for each in code.co_consts):
+        # The argument ``out`` of NumPy's functions, and ``inplace`` of those of pandas.
+        if any(type(each) is tuple and ("out" in each or "inplace" in each) for each in code.co_consts):
             self._targets.add(_UNKNOWN)
+        # A method with a computed name may be one that changes its object.
+        self._targets |= {each[1:] for path in self._called for each in self._origins(path) if each[0] == _COMPUTED}
         self._targets = {each for path in self._targets for each in self._origins(path)}
         self._released = {each for path in self._released for each in self._origins(path)}
         self._kept = {each for to, value in self._kept for each in product(self._origins(to), self._origins(value))}
@@ -191,6 +196,7 @@ class Uses:
         arguments = [self._pop() for _ in range(count)][::-1]
         pair = self._pop(), self._pop()
         function = pair[1] if pair[0] == _NULL else pair[0]
+        self._called.add(function)
         result = _UNKNOWN
         if arguments and function[1:] and function[-1] in _KEEPING_METHODS:
             self._kept.add(((*function[:-1], _ITEM), arguments[-1]))
@@ -198,7 +204,9 @@ class Uses:
             arguments, result = [], _NEW
         elif function == ("getattr",) and arguments[1:] and arguments[1][:1] == _NEW and arguments[1][1:]:
             self._released.add((*arguments.pop(0), arguments[0][1]))  # the result, which may also be the default
-        elif function == ("getattr",) and arguments:  # it may get any method
+        elif function == ("getattr",) and arguments:
+            result = (_COMPUTED, *arguments[0])
+        elif function[1:] and function[-1] == "at" and arguments:  # NumPy's, whereas that of pandas is not called
             self._targets.add(arguments[0])
         elif function[1:] and function[-1] in _ITEM_METHODS:
             result = (*function[:-1], _ITEM)

@@ -223,6 +223,7 @@ IDIOMS |= {
     "view_of_a_large_array": lambda n: _increase(MATRIX[200], 0),
     "output_of_numpy": lambda n: np.subtract(MATRIX, n, out=MATRIX).size,
     "array_of_days": lambda n: DAYS.fill(DAYS[0] + np.timedelta64(n, "D")),
+    "numpy_at": lambda n: np.add.at(MATRIX, (200, 0), n),
     "renamed_function": lambda n: push(HEAPS[500], n),
     "computed_method": lambda n: getattr(HEAPS[500], "APPEND".lower())(n),
     "unlisted_function": lambda n: SECTIONS.set("section 5", "limit", str(n)),

@@ -6,6 +6,7 @@ import pytest
 
 from rayrdma.actors.replicated.determinism.install import installed
 from rayrdma.actors.replicated.watch.hook import ProfileHook
+from rayrdma.actors.replicated.watch.outside_state import Contents
 from rayrdma.replication.state_machine.execution import Execution
 
 pytestmark = pytest.mark.slow
@@ -78,6 +79,7 @@ TABLE_CHANGES = {
     "text": cell("text", "b"),
     "day": cell("day", pd.Timestamp("2021")),
     "count": cell("count", None),
+    "in_a_column": lambda: VALUE.replace({"n": {2: -1}}, inplace=True),
     "in_place": lambda: VALUE.fillna({"x": 0}, inplace=True),
 }
 OTHER_CHANGES = {
@@ -115,3 +117,8 @@ def test_a_change_of_another_object_is_refused(name, monkeypatch):
 def test_reading_one_is_neither_refused_nor_flagged(name, monkeypatch):
     create, read = READS[name]
     assert not verdict(create(), read, monkeypatch)
+
+
+def test_a_lookup_in_a_large_data_frame_does_not_compare_it(monkeypatch):
+    monkeypatch.setattr(Contents, "has_same_items", lambda _: pytest.fail("the table was compared"))
+    assert not verdict(table(5000), lambda: (VALUE.at[5, "n"], VALUE.loc[5, "n"], VALUE.iloc[5]), monkeypatch)
