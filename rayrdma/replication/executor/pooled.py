@@ -223,7 +223,8 @@ class PoolExecutor(Executor):
 
     def is_deferred(self, actor: str, outcome: Outcome | None = None, is_command: bool = False) -> bool:
         if (record := self._pool.records.get(actor)) is None or not record.deferred:
-            return not is_command and not self._pool.markers.may_execute(actor)
+            # A transaction loads even a suspect, whose state must then be compared like any other.
+            return not (is_command or self._pool.markers.may_execute(actor) or actor in self._pool.loaded)
         if is_command and record.deferred[-1][2] is not self._replayed_moment:
             return False  # a transaction that failed before it reached this member, whose earlier calls are deferred
         if is_command:  # the outcome is checked when the command is finally executed
