@@ -159,6 +159,8 @@ class Known:
         """Return the name of an unknown value that code could use without an event for the hook; else empty."""
         if is_outside_file(value):
             return f"the open file {getattr(value, 'name', '')!r}"
+        if issubclass(type(value), getattr(sys.modules.get("numpy"), "memmap", ())) and value.mode in ("r+", "w+"):
+            return f"the mapped file {str(value.filename)!r}"
         if isinstance(value, BaseException) or (isinstance(value, type) and issubclass(value, BaseException)):
             return ""
         is_class = isinstance(value, type)

@@ -15,9 +15,9 @@ These changes are not found:
 
 from __future__ import annotations
 
+import _thread
 import math
 import re
-from _thread import _local as local
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -54,6 +54,8 @@ _BOUND_METHODS = MethodType, BuiltinFunctionType, MethodWrapperType
 _TRANSPARENT = *_ALL_CONTAINERS, *_BOUND_METHODS, partial, FunctionType, CACHED
 """What these hold belongs to whoever holds them."""
 _VALUE_MODULES = "datetime", "decimal", "fractions", "re", "uuid"
+_THREAD_LOCALS = (_thread._local,)
+"""A simulation replaces a global that is this class, but not the instances that the user has."""
 _HOLDER_PACKAGES = "argparse", "collections", "configparser", "csv", "sortedcontainers"
 """Their objects only hold the user's values, and so have no caches."""
 _HELD_ATTRIBUTES = {
@@ -314,7 +316,7 @@ class Contents:
             return builtin_name(part) if is_unknown_builtin(part, self._known) else ""
         if issubclass(kind, ModuleType):
             return ""
-        if callable(part) or issubclass(kind, IOBase):
+        if callable(part) or issubclass(kind, IOBase) or kind.__name__ == "memmap":  # the verdict is per instance
             return self._known.unseen_name(part)
         if kind not in self._unseen_by_class:
             self._unseen_by_class[kind] = self._known.unseen_name(part)
@@ -396,7 +398,7 @@ def _is_compared(name: object) -> bool:
 
 def _dict_of(part: Any) -> dict[str, Any] | None:
     # Only its own lookup finds the attributes that a ``threading.local`` has for this thread.
-    lookup: Any = local.__getattribute__ if isinstance(part, local) else object.__getattribute__
+    lookup: Any = next((kind for kind in _THREAD_LOCALS if isinstance(part, kind)), object).__getattribute__
     with suppress(AttributeError):
         return found if type(found := lookup(part, "__dict__")) is dict else None
     return None
@@ -418,4 +420,5 @@ def _held_attributes(kind: type) -> list[str]:
 
 
 def _is_holder(kind: type) -> bool:
-    return kind in (SimpleNamespace, local, Members) or str(kind.__module__).partition(".")[0] in _HOLDER_PACKAGES
+    package = str(kind.__module__).partition(".")[0]
+    return kind in (SimpleNamespace, *_THREAD_LOCALS, Members) or package in _HOLDER_PACKAGES

@@ -105,6 +105,11 @@ def mapped(path):
         return TO_CLOSE.enter_context(mmap.mmap(file.fileno(), 0))
 
 
+@functools.cache
+def mapped_array(path):
+    return np.memmap(path, np.uint8, "r+")
+
+
 class Receipt:
     def __init__(self, file, token):
         self.file, self.token = file, token
@@ -218,6 +223,10 @@ class Effects(Subject):
     @uses(mapped)
     def memory_mmap(self, path, token):
         mapped(path)[token] += 1
+
+    @uses(mapped_array)
+    def memory_numpy_memmap(self, path, token):
+        mapped_array(path)[token] += 1
 
 
 class AsyncEffects(Effects, Awaiting):

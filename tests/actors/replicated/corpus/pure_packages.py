@@ -86,6 +86,15 @@ class Packages(Subject):
     def pandas_groupby(self):
         return self.frame.groupby("customer")["total"].agg(["sum", "mean"]).to_dict()
 
+    def pandas_append(self):
+        self.frame = pd.concat([self.frame, pd.DataFrame(ORDERS[:1])], ignore_index=True)
+        self.frame.loc[self.frame["total"] > 9, "total"] = 9.0
+
+    def pandas_merge(self):
+        names = pd.DataFrame({"customer": ["c0", "c1"], "name": ["ada", "bob"]})
+        merged = self.frame.merge(names, how="left").fillna({"name": "?"}).sort_values("total")
+        return merged["name"].str.upper().tolist()
+
     def pandas_time_series(self):
         series = pd.Series(range(48), pd.date_range(pd.to_datetime("2030-01-01"), periods=48, freq="h"))
         return series.resample("D").sum().rolling(2).mean().tolist()

@@ -46,7 +46,6 @@ def cases():
     others = [kind for kind in DEF_KINDS if kind not in FEW_KINDS]
     every += [("rare_branch", kind, 50_000, "kill") for kind in others]
     every += [("async", kind, 50_000, "restore") for kind in others if "asyncio_run" not in kind]  # no nested loops
-    every.remove(("transaction", "import_time_uuid", 50_000, "restore"))  # a known fault: the value changes silently
     return [pytest.param(*case, marks=() if case in QUICK else pytest.mark.slow) for case in every]
 
 

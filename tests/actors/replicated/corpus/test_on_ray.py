@@ -7,6 +7,7 @@ import time
 
 import pytest
 
+from rayrdma.actors.replicated.spec.actor_spec import NotRestored
 from tests.actors.replicated.corpus.clients import AsyncClients, Clients
 from tests.actors.replicated.corpus.effects import Effects
 from tests.actors.replicated.corpus.pure_packages import Packages
@@ -28,10 +29,15 @@ def start(on_ray, tmp_path):
 
         def start(cls, size):
             actor = create(cls, size, tmp_path / "storage")
-            stack.callback(actor.stop, delete=True)
+            stack.callback(stop, actor)
             return actor
 
         yield start
+
+
+def stop(actor):
+    with contextlib.suppress(NotRestored):  # then it is not running
+        actor.stop(delete=True)
 
 
 def kill(pid):
@@ -64,7 +70,7 @@ def test_kinds_that_make_a_call_survive_a_kill_and_a_restore(start, request, cls
     request.node.user_properties.append(("outcome", f"refused: {sorted(trial.refusals)}"))
 
 
-@pytest.mark.parametrize(("size", "fail"), [(10, kill), (50_000, kill)])
+@pytest.mark.parametrize(("size", "fail"), [(10, kill), (50_000, kill), (50_000, restore)])
 @pytest.mark.parametrize("kind", ["import_time_pid", "default_hash", "set_of_strings", "set_of_objects"])
 def test_an_invisible_input_is_kept_or_reported(start, request, kind, size, fail):
     trial = Trial(actor := start(Invisible, size), request)

@@ -29,6 +29,10 @@ def wait_until_whole(actor):
         time.sleep(0.2)
 
 
+def is_refusal(error):
+    return "was not executed" in str(error) or "was refused" in str(error)
+
+
 def sink_of(request, kind):
     """Return the place in which a kind has its effects, or None if it has none."""
     place = kind.partition("_")[0]
@@ -58,7 +62,7 @@ class Trial:
             getattr(self.actor, kind)(*args) if way is None else way(kind, *args)
         except (rayrdma.UsageError, CallCancelled) as error:
             # An async call that breaks a rule after an await is cancelled, with the refusal as the reason.
-            assert isinstance(error, rayrdma.UsageError) or "was not executed" in str(error)  # noqa: PT017
+            assert isinstance(error, rayrdma.UsageError) or is_refusal(error)  # noqa: PT017
             self.refusals[kind] = str(error)
             allowed = (0, 1)  # a call may be refused after its effect
             self.check_notes()

@@ -3,6 +3,7 @@
 import collections
 import ctypes
 import datetime
+import functools
 import gc
 import itertools
 import os
@@ -29,6 +30,7 @@ SETTINGS = {"secret": os.urandom(8).hex()}
 TAGS = [f"tag {number}" for number in range(40)]
 
 NUMBERS, SEEN, COUNTS, FREE = itertools.count(), [], collections.Counter(), collections.deque(range(100))
+LOCAL = threading.local()
 last_number = 0
 
 
@@ -48,6 +50,11 @@ def new_counter():
 
 
 GENERATOR, next_number = numbers(), new_counter()
+
+
+@functools.cache
+def cached_key():
+    return uuid.uuid4().hex
 
 
 def with_default(key=uuid.uuid4().hex):  # noqa: B008
@@ -80,6 +87,9 @@ class Values(Subject):
 
     def clock_gettime(self):
         self.notes.append(time.clock_gettime_ns(time.CLOCK_BOOTTIME))
+
+    def clock_numpy_now(self):
+        self.notes.append(np.datetime64("now"))
 
     def entropy_random(self):
         self.notes.append((random.random(), uuid.uuid4(), secrets.token_hex(), os.urandom(8)))
@@ -122,6 +132,9 @@ class Values(Subject):
 
     def entropy_from_a_file(self):
         self.notes.append(Path("/proc/sys/kernel/random/uuid").read_text())
+
+    def entropy_in_a_cached_function(self):
+        self.notes.append(cached_key())
 
     def process_id(self):
         self.notes.append(os.getpid())
@@ -170,6 +183,10 @@ class Values(Subject):
     def counter_function_attribute(self):
         numbers.calls = getattr(numbers, "calls", 0) + 1
         self.notes.append(numbers.calls)
+
+    def counter_thread_local(self):
+        LOCAL.calls = getattr(LOCAL, "calls", 0) + 1
+        self.notes.append(LOCAL.calls)
 
 
 class Invisible(Subject):
