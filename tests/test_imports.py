@@ -21,8 +21,9 @@ REPLICATION = (
     *("coroutines", "inspection", "pools", "client", "executor", "lifecycle"),
 )
 FRAMEWORK = (
-    *("common", "determinism", "outside", "steps", "node", "code", "watch", "spec", "persistence", "caller/sessions"),
-    *("caller/refs", "caller/remote", "caller", "replica", "hosting", "services", "directory", "api", "primitives"),
+    *("common", "determinism", "outside", "steps", "node", "code", "watch", "construction", "spec", "persistence"),
+    *("caller/sessions", "caller/refs", "caller/remote", "caller", "replica", "hosting", "services", "directory"),
+    *("api", "primitives"),
 )
 LAYERS: tuple[tuple[str, ...], ...] = (
     ("model", "version", "linux_constants", "process_state", "steady_clock"),

@@ -46,9 +46,9 @@ from rayrdma.actors.replicated.code.class_inspection import (
     returns_of,
 )
 from rayrdma.actors.replicated.code.concurrency_check import warn_if_methods_wait
-from rayrdma.actors.replicated.code.constructor import construct, construction_loop
 from rayrdma.actors.replicated.code.deadline_check import check_deadlines
 from rayrdma.actors.replicated.common.ray_tasks import get_result
+from rayrdma.actors.replicated.construction.constructor import construct, construction_loop
 from rayrdma.actors.replicated.directory.children import new_child_name
 from rayrdma.actors.replicated.directory.create import (
     NewMember,

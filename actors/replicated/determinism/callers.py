@@ -13,7 +13,7 @@ from types import FrameType
 _RUNNERS = (
     *(f"rayrdma.replication.{package}." for package in ("state_machine", "coroutines")),
     "rayrdma.replication.event_loop.",  # the frames that 1556f0b7 has stored keep this name in their globals
-    "rayrdma.actors.replicated.code.constructor",
+    "rayrdma.actors.replicated.construction.constructor",
     "rayrdma.actors.replicated.watch.hook",
 )
 """The modules that call the user's methods and constructors."""

@@ -10,7 +10,7 @@ import ray
 from ray._private.utils import update_envs
 
 from rayrdma.actors.ray_support.variables import SUBMITTED_JOB_VARIABLE, with_variables
-from rayrdma.actors.replicated.code.constructor import construct
+from rayrdma.actors.replicated.construction.constructor import construct
 from rayrdma.actors.replicated.directory.ray_client import run_in_cluster
 from rayrdma.actors.replicated.persistence.storage_config import STORAGE_PATH_VARIABLE, _path_from_environment
 from tests.actors.replicated.outside.test_jobs import job

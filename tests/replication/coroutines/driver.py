@@ -1,6 +1,6 @@
 """Drives a `CoroutineMachine` without a log."""
 
-from rayrdma.actors.replicated.code.constructor import construct
+from rayrdma.actors.replicated.construction.constructor import construct
 from rayrdma.actors.replicated.determinism.install import install
 from rayrdma.replication.consensus.interface import NO_STATE, TICK, Moment
 from rayrdma.replication.coroutines.construction import ConstructionLoop

@@ -12,7 +12,7 @@ import numpy as np
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.code.constructor import construct
+from rayrdma.actors.replicated.construction.constructor import construct
 from rayrdma.replication.serde.digest import digest
 from rayrdma.testing import SimulatedCluster
 

@@ -5,7 +5,7 @@ import copy
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.code.constructor import construct
+from rayrdma.actors.replicated.construction.constructor import construct
 from tests.actors.replicated.code import test_shared_variables as this_module
 
 

@@ -1,6 +1,6 @@
 """State machines with the patches installed, and moments made by hand."""
 
-from rayrdma.actors.replicated.code.constructor import construct
+from rayrdma.actors.replicated.construction.constructor import construct
 from rayrdma.actors.replicated.determinism.install import install
 from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.serde.calls import pack, unpack

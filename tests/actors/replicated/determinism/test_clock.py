@@ -176,7 +176,7 @@ def test_only_install_patches_for_good_and_it_changes_no_digest():
     code = """
 import inspect, os, random, sys, time, uuid, numpy.random
 from datetime import date, datetime
-from rayrdma.actors.replicated.code.constructor import construct
+from rayrdma.actors.replicated.construction.constructor import construct
 from rayrdma.actors.replicated.determinism.install import install
 from rayrdma.replication.serde.digest import digest
 

@@ -10,9 +10,9 @@ from typing import Any
 
 from rayrdma.actors.ray_support.variables import with_variables
 from rayrdma.actors.replicated.code.environment_check import refusing_local_dependence
-from rayrdma.actors.replicated.code.logging_check import warn_if_logging_is_configured
-from rayrdma.actors.replicated.code.settings_check import watching_settings
 from rayrdma.actors.replicated.code.stray_threads import end_stray_threads, recording_threads
+from rayrdma.actors.replicated.construction.logging_check import warn_if_logging_is_configured
+from rayrdma.actors.replicated.construction.settings_check import watching_settings
 from rayrdma.actors.replicated.determinism.install import constructing
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.coroutines.construction import ConstructionLoop

@@ -17,7 +17,7 @@ from typing import Any
 
 from rayrdma.actors.replicated.code.library_options import changed_options, read_options
 from rayrdma.actors.replicated.code.packages import is_installed
-from rayrdma.actors.replicated.code.shared_variables import SharedVariables
+from rayrdma.actors.replicated.construction.shared_variables import SharedVariables
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.serde.decimal_settings import DEFAULT_SETTINGS, keep_settings, settings_of
 from rayrdma.replication.serde.process_settings import changed_settings, read_settings
