@@ -328,6 +328,8 @@ class Contents:
             return _cached_results(part, part.cache_info().currsize) if part is self.value else []
         if issubclass(kind, type | ModuleType) or kind is known.actor_class or is_cache(kind.__name__):
             return []
+        if kind.__name__ == "memmap":  # a write to a file is an effect, and no change of a variable
+            return []
         if kind is FunctionType:
             module = part.__globals__.get("__name__")  # a library's decorator takes on the user's ``__module__``
             return self._add_function(part, parts) if known.origin(module) is Origin.USER else []
