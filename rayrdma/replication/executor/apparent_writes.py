@@ -16,7 +16,7 @@ from enum import Enum
 from functools import cached_property, lru_cache
 from itertools import islice, pairwise
 from types import CodeType, FunctionType, ModuleType
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 from rayrdma.model.source_location import is_library_file
 from rayrdma.replication.serde.paths import attributes_of
@@ -30,6 +30,7 @@ CHANGING_NAMES = frozenset(
 )
 """The methods and functions of the standard library that change an object in place."""
 _STORES = "STORE_ATTR", "STORE_SUBSCR", "STORE_SLICE", "DELETE_ATTR", "DELETE_SUBSCR"
+_NAME_LOADS = "LOAD_ATTR", "LOAD_METHOD", "LOAD_SUPER_ATTR", "LOAD_GLOBAL", "LOAD_NAME"
 _PLAIN_TYPES = dict, list, set, tuple, str, bytes, int, float, deque, Counter, OrderedDict, datetime, timedelta, Decimal
 _LOOKUP_NAMES = frozenset(
     {name for kind in _PLAIN_TYPES for name in dir(kind) if not (name.startswith("_") or name.endswith("_update"))}
@@ -42,6 +43,19 @@ _OPERATORS = "__getitem__", "__missing__", "__getattr__", "__iter__", "__contain
 _NEW_CONTAINERS = "BUILD_LIST", "BUILD_MAP", "BUILD_SET", "BUILD_CONST_KEY_MAP"
 MAX_SEARCHED_PARTS, MAX_PARTS_PER_CONTAINER = 500, 8
 """The bounds of the search for a part that a lookup changes. A container's first items stand for the others."""
+
+
+class _Step(NamedTuple):
+    """An instruction, as Python 3.11 would name it.
+
+    Attributes:
+        is_join: whether a jump leads to it, so that its operand need not come from the instruction before it.
+    """
+
+    opname: str
+    argval: Any
+    argrepr: str
+    is_join: bool
 
 
 def seems_to_write(instance: Any, method: str) -> bool:
@@ -79,16 +93,16 @@ def _is_librarys(function: FunctionType) -> bool:
 
 def _calls_unknown(code: CodeType, namespace: dict[str, Any], owners: list[type]) -> bool:
     """Return whether code uses a function or a method that is neither the user's nor known to change nothing."""
-    for before, step in pairwise(dis.get_instructions(code)):
+    for before, step in pairwise(_steps(code)):
         name = step.argval
+        if step.opname == "CALL_FUNCTION_EX":  # with ``*args``, a method is loaded like any attribute
+            return True
         if step.opname == "IMPORT_NAME" and name not in _HARMLESS_MODULES:
             return True
         if step.opname == "LOAD_GLOBAL" and not _is_harmless_global(name, namespace):
             return True
-        # From Python 3.12 on, LOAD_ATTR loads methods too.
-        is_method = step.opname == "LOAD_METHOD" or (step.opname == "LOAD_ATTR" and "NULL|self" in step.argrepr)
         is_of_module = before.opname == "LOAD_GLOBAL" and isinstance(namespace.get(before.argval), ModuleType)
-        is_unlisted = is_method and not is_of_module and name not in _LOOKUP_NAMES
+        is_unlisted = step.opname == "LOAD_METHOD" and not is_of_module and name not in _LOOKUP_NAMES
         if is_unlisted and all(_is_librarys(each) for owner in owners for each in _methods_named(owner, name)):
             return True
     return False
@@ -124,25 +138,51 @@ def _with_nested(code: CodeType) -> Iterator[CodeType]:
             yield from _with_nested(constant)
 
 
+def _steps(code: CodeType) -> Iterator[_Step]:
+    """Yield the instructions of code. Later Pythons have renamed some of them, and joined others in pairs."""
+    is_join = False
+    for each in dis.get_instructions(code):
+        is_join |= each.is_jump_target
+        opname = each.opname.replace("_BORROW", "").replace("_FAST_CHECK", "_FAST").replace("SMALL_INT", "CONST")
+        if opname == "EXTENDED_ARG":
+            continue
+        if "NULL|self" in each.argrepr and opname in ("LOAD_ATTR", "LOAD_SUPER_ATTR"):
+            opname = "LOAD_METHOD"
+        elif (opname, each.argrepr) == ("BINARY_OP", "[]"):
+            opname = "BINARY_SUBSCR"
+        if opname.count("_FAST") == 2:
+            first, _, second = opname.partition("_FAST_")
+            yield _Step(f"{first}_FAST", each.argval[0], "", is_join)
+            yield _Step(second, each.argval[1], "", False)
+        else:
+            yield _Step(opname, each.argval, each.argrepr, is_join)
+        is_join = False
+
+
 def _stores(code: CodeType) -> bool:
     """Return whether code changes an object in place, other than a container that it has just created."""
-    steps = [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
-    assigned = [(step.argval, source.opname) for source, step in pairwise(steps) if step.opname == "STORE_FAST"]
-    shared = {name for name, source in assigned if source not in _NEW_CONTAINERS}
-    fresh = {name for name, _ in assigned} - shared - {*code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]}
-    # ``items += more`` changes a list of the state in place, unlike ``total += n`` after ``total = 0``.
-    in_place = [
-        (step, target) for step, target in pairwise(steps) if step.opname == "BINARY_OP" and "=" in step.argrepr
+    steps = [*_steps(code)]
+    assigned = [(name, "") for name in code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]]
+    # After ``rows = self.rows or []``, the variable may hold either.
+    assigned += [
+        (step.argval, "" if step.is_join else source.opname)
+        for source, step in pairwise(steps)
+        if step.opname == "STORE_FAST"
     ]
+    fresh = {name for name, _ in assigned} - {name for name, source in assigned if source not in _NEW_CONTAINERS}
+    # ``items += more`` changes a list of the state in place, unlike ``total += n`` after ``total = 0``.
+    in_place = [target for step, target in pairwise(steps) if step.opname == "BINARY_OP" and "=" in step.argrepr]
     aliases = {name for name, source in assigned if source not in (*_NEW_CONTAINERS, "LOAD_CONST", "BINARY_OP")}
-    if any(target.argval in aliases for _, target in in_place):
+    if any(target.opname != "STORE_FAST" or target.argval in aliases for target in in_place):
         return True
     for index, step in enumerate(steps):
-        is_call = step.opname.startswith("LOAD_") and step.opcode in dis.hasname and step.argval in CHANGING_NAMES
+        is_call = step.opname in _NAME_LOADS and step.argval in CHANGING_NAMES
         if is_call or step.opname in _STORES:
             # In ``result[key] = value``, a simple key lies between the container and the store.
-            target = steps[index - (2 if step.opname == "STORE_SUBSCR" else 1)]
-            if not (target.opname.startswith("LOAD_FAST") and target.argval in fresh):
+            target, *rest = steps[index - (2 if step.opname == "STORE_SUBSCR" else 1) : index + 1]
+            is_simple = all(each.opname in ("LOAD_FAST", "LOAD_CONST") for each in rest[:-1])
+            is_fresh = target.opname == "LOAD_FAST" and target.argval in fresh and step.opname != "STORE_SLICE"
+            if not (is_fresh and is_simple) or any(each.is_join for each in rest):
                 return True
     return False
 

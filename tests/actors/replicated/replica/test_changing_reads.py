@@ -114,3 +114,32 @@ def test_a_fork_finds_a_change_that_the_code_does_not_show(simulated_cluster, op
 def test_only_a_read_that_may_write_makes_its_caller_wait():
     suspects = {name for name in ("id_of", "count", "visit", "get", "page") if seems_to_write(Vocabulary(3), name)}
     assert suspects == {"id_of", "count", "visit"}
+
+
+def guess(body):
+    namespace = {}
+    exec(f"class Table:\n def look(self, key):\n  {body}", namespace)
+    return seems_to_write(namespace["Table"](), "look")
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "rows = self.rows; rows += [key]",
+        "rows = self.index[key]; rows += [key]",
+        "for rows in self.index.values(): rows += key",
+        "rows = self.index.get(key) or []; rows.append(key)",
+        "rows = []; (self.rows if key else rows).append(key)",
+        "rows = []; self.index[len(rows)] = rows",
+        "self.keys.difference_update(*key)",
+        "super().register(key)",
+        "key += [1]",
+    ],
+)
+def test_a_change_is_suspected_in_the_bytecode_of_each_python(body):
+    assert guess(body)
+
+
+@pytest.mark.parametrize("step", ["total += row", "rows.append(row)", "index[row] = key"])
+def test_a_change_of_a_local_value_is_not_suspected(step):
+    assert not guess(f"total = 0; rows = []; index = {{}}\n  for row in self.rows: {step}")
