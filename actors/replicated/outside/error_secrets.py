@@ -37,16 +37,22 @@ _IN_URL = re.compile(
     r"(?P<secret>[^\s&#@'\"<>]+)"
 )
 _ISSUED = re.compile(
-    r"((?<=\bBearer )|(?<=\bBasic ))(?=[\w.~+/-]*\d)[\w.~+/-]{16,}=*"
+    r"((?<=\bBearer )|(?<=\bBasic ))(?=[\w.~+/-]*\d)(?![a-z\d]{1,12}(-[a-z\d]{1,12})*-[a-z]+\b)[\w.~+/-]{16,}=*"
     r"|\b(sk-|[rs]k_(live|test)_|gh[opsu]_|github_pat_|glpat-|xox[abp]-|hf_|AIza|whsec_)(?=[\w-]*[A-Za-z0-9]{16})[\w-]+"
     r"|\beyJ[\w-]{8,}\.[\w-]{8,}\.[\w-]{8,}"
 )
 """The credentials that identify themselves: those of HTTP, of popular services, and JSON web tokens."""
 _RANDOM = re.compile(r"(?=[A-Za-z]*\d+[A-Za-z]+\d)[A-Za-z0-9]{16,}|[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 # An identifier looks random too, and the method may compare it.
-_IDENTIFIER_NAME = re.compile(r"(?i)^_*RAY|(^|_)(u?u?id|sha|commit|hash|digest|revision|version|host(name)?|image)$")
+_IDENTIFIER_NAME = re.compile(
+    r"[a-z]I[dD]$|(?i:^_*RAY|(^|_)(u?u?ids?|guid|sha|commit|hash|digest|checksum|etag|cursor|revision|version|image"
+    r"|host(name)?|name|bucket|account|customer|tenant|project|workspace|model)$)"
+)
+# A UUID, a hash or a ULID has letters of one case, and is a credential only under a name that suggests one.
+_HINT = re.compile(r"(?i)key|secret|token|pass|pwd|auth(?!or\b)|cred|dsn|hook|sign|salt|licen[cs]e|cookie|api")
+_FILE = re.compile(r"~?(/[a-z_.-]+)+|[\w~./-]*\.(json|pem|key|crt|p12|txt|ya?ml|csv|parquet)")
 _PAGE_TOKEN = re.compile(r"(?i)(page|pagination|next|continuation)[-_]?token$")
-_RECORD_KEY = re.compile(r"(?i)(sort|partition)[-_]?key$")
+_RECORD_KEY = re.compile(r"(?i)(sort|partition|cache|object|routing|shard|idempotency)[-_]?key$")
 # These may also be credentials, as Azure's "primary key" is, so the value decides.
 _AMBIGUOUS_KEY = re.compile(r"(?i)(^|primary[-_]?)key$")
 _WORD = r"([A-Za-z][a-z]{0,11}|\d{1,8})"
@@ -176,13 +182,14 @@ def _is_secret_entry(name: str, value: str) -> bool:
 
 def secrets_in(name: str, value: str) -> list[str]:
     """Return the credentials in a setting, such as an environment variable. They may be its whole value."""
-    if _SECRET_VARIABLE.search(name) and not _is_record_key(name, value):
+    if _SECRET_VARIABLE.search(name) and not (_is_record_key(name, value) or _FILE.fullmatch(value)):
         found = [value]
     else:
         found = [each["secret"] for each in _IN_URL.finditer(value) if _mask_url_part(each) != each[0]]
         found += (each[0] for each in _ISSUED.finditer(value))
         if not (value.startswith("/") or _IDENTIFIER_NAME.search(name)):
-            found += _RANDOM.findall(value)
+            is_suspect = _HINT.search(name)
+            found += (each for each in _RANDOM.findall(value) if is_suspect or each.lower() != each != each.upper())
     return [each for each in found if len(each) >= MIN_SECRET_CHARS]
 
 

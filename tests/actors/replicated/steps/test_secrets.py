@@ -202,3 +202,35 @@ def test_a_credential_under_any_name_is_masked(variable, error, monkeypatch):
 def test_an_identifier_is_not_masked(data, monkeypatch):
     monkeypatch.setenv("TENANT_ID", RANDOM)
     assert caught(lambda: unpack(pack_error("charge", Declined(data)))).args == (data,)
+
+
+UUID, HASH = "3f2b8c1e-7a4d-4e9b-9c55-0d1e2f3a4b5c", "9e107d9d372bb6826bd81d3542a419d6"
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("cart", UUID),
+        ("dataset", HASH),
+        ("order", "01ARZ3NDEKTSV4RRFFQ69G5FAV"),
+        ("orderId", RANDOM),
+        ("customer", f"cus_{RANDOM}"),
+        ("cache_key", "users-version-2"),
+        ("application_credentials", "/etc/shop/account.json"),
+        ("plan", "Basic 12-month-subscription"),
+    ],
+    ids=range(8),  # pytest puts the id into a variable
+)
+def test_the_data_in_a_variable_or_a_client_reaches_the_method(name, value, monkeypatch):
+    monkeypatch.setenv(name, value)
+    error = declined(**{name: value})
+    error.args = (value,)
+    stored = caught(lambda: unpack(pack_error("charge", error)))
+    assert (stored.args, vars(stored.client)) == (error.args, vars(error.client))
+
+
+@pytest.mark.parametrize("value", [UUID, HASH])
+@pytest.mark.parametrize("name", ["SHOP_AUTH", "DB_PASS", "SENTRY_DSN", "API_KEY_2"])
+def test_a_hexadecimal_credential_is_masked(name, value, monkeypatch):
+    monkeypatch.setenv(name, value)
+    assert value.encode() not in pack_error("charge", Declined(f"rejected {value}"))
