@@ -30,6 +30,7 @@ from rayrdma.replication.consensus.interface import (
     UPGRADE,
     BackgroundCall,
     Call,
+    CodeUnavailable,
     Moment,
     StateTooLarge,
 )
@@ -367,6 +368,9 @@ class StandAloneExecutor(Executor):
             return replay_catch_up(self, self.machine, arguments, stored, self._slot)
         result = Executor.replay(self, method, arguments, moment)
         if method == UPGRADE:
+            # If the upgrade changes only the code, no digest shows that this replica still runs the old version.
+            if self.machine.upgrade_error and not self.verifier.differences:
+                raise CodeUnavailable(f"this process cannot repeat a logged upgrade: {self.machine.upgrade_error}")
             self._on_upgrade_replayed()
         return result
 

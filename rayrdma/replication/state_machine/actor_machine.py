@@ -112,7 +112,7 @@ class ActorMachine:
         version: the argument of the last `UPGRADE` command; empty if there was none; `NO_STATE` if the state machine
             has no state until it restores a snapshot.
     Attributes:
-        upgrade_error: the error text of a logged upgrade that failed in this process; empty if none has.
+        upgrade_error: the error text of the last logged upgrade if it failed in this process, and else empty.
         arguments_checked: whether a leader has checked, with `try_arguments`, that each logged command's arguments can
             be loaded.
         execution: what the running call has done so far, and whether it is a replay.
@@ -391,9 +391,11 @@ class ActorMachine:
                 return dump(returned, "the result", True, None, self.execution.new_blob)
             return self.pack_result(returned)
         finally:
-            decimals.leave(outer_context, value, self.moment is not READ_MOMENT)
-            if self.on_return is not None:
-                vars(self).pop("on_return")()
+            try:
+                decimals.leave(outer_context, value, self.moment is not READ_MOMENT)
+            finally:
+                if self.on_return is not None:
+                    vars(self).pop("on_return")()
 
     def run_user_code(self, function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
         """Call a method, a step of a task or a callback. The leader watches its first execution (rule E7)."""
@@ -538,7 +540,12 @@ class ActorMachine:
     def _execute_upgrade(self, *args: Any, **kwargs: Any) -> None:
         # This comes first, because an upgrade may copy the outbox. If it fails, the kept code is the present one.
         self.outbox.keep_code(self.encoded_code())
-        self._upgrade(*args, **kwargs)
+        self.upgrade_error = ""
+        try:
+            self._upgrade(*args, **kwargs)
+        except Exception as error:
+            self.upgrade_error = f"{type(error).__name__}: {error}"
+            raise
 
     def _loader(self) -> object:
         return self._version_loader
@@ -559,11 +566,7 @@ class ActorMachine:
 
     def _upgrade(self, version: bytes) -> None:
         tried_version, value = self._prepared_upgrade or (None, None)
-        try:
-            value = value if tried_version == version else self._convert_state(version)
-        except Exception as error:
-            self.upgrade_error = f"{type(error).__name__}: {error}"
-            raise
+        value = value if tried_version == version else self._convert_state(version)
         self._load_version(version)
         self._set_state(value, version)
 
