@@ -10,6 +10,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Mapping
 from functools import lru_cache, partial
+from subprocess import SubprocessError
 from types import ModuleType
 
 import cloudpickle
@@ -29,6 +30,7 @@ from rayrdma.actors.replicated.determinism.torch_generator import dedicate_proce
 from rayrdma.legacy import accept_old_names
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
+from rayrdma.replication.consensus.interface import CodeUnavailable
 from rayrdma.replication.pools.members import ClassLoader
 from rayrdma.replication.serde.conversion import set_migrates
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
@@ -108,7 +110,10 @@ class BundleImporter(ShippedModules):
 
     def _guard_outdated(self, files: tuple[DataFile, ...]) -> None:
         if files not in self._outdated:
-            self._outdated[files] = mask_outdated(files)
+            try:
+                self._outdated[files] = mask_outdated(files)
+            except (OSError, SubprocessError) as error:  # this must not count as the outcome of a replayed upgrade
+                raise CodeUnavailable(f"cannot hide an outdated data file: {error}; check TMPDIR") from error
         OUTDATED_PATHS.clear()
         self._masked = self._outdated[files]
         OUTDATED_PATHS.update(self._masked.paths)

@@ -6,13 +6,16 @@ tree of links, in which an unreadable file takes the place of each. Other proces
 
 from __future__ import annotations
 
+import os
 from collections.abc import Collection, Iterable
 from pathlib import Path
 from tempfile import mkdtemp
 from typing import NamedTuple
 
+from rayrdma.actors.process.sweeper import create_swept_directory
 from rayrdma.actors.replicated.code.data_files import DataFile, find_outdated
 from rayrdma.actors.replicated.code.shipped_modules import VIEW_PREFIX, import_root
+from rayrdma.actors.replicated.outside.context import outside_method
 
 PLACEHOLDER = "this node's copy predates an upgrade; restart the actor from the new release\n"
 """What the superuser, whom no mode stops, reads instead of such a file."""
@@ -37,7 +40,7 @@ def mask_outdated(files: Iterable[DataFile]) -> MaskedFiles:
         by_root.setdefault(str(each.local_root), []).append(each)
     masked = MaskedFiles({}, [])
     for root, outdated in by_root.items():
-        view = masked.roots[root] = mkdtemp(prefix=VIEW_PREFIX)
+        view = masked.roots[root] = outside_method(_new_view)
         hidden = {Path(root, each.path) for each in outdated}
         modules = {
             Path(root + each.module_file.removeprefix(import_root(each.module, each.module_file))) for each in outdated
@@ -45,6 +48,14 @@ def mask_outdated(files: Iterable[DataFile]) -> MaskedFiles:
         _mirror(Path(root), Path(view), hidden, {folder for each in hidden | modules for folder in each.parents})
         masked.paths.extend(str(Path(top, each.path).resolve()) for top in (root, view) for each in outdated)
     return masked
+
+
+def _new_view() -> str:
+    """Return an empty directory that is removed when this process exits, even if it is killed."""
+    directory = Path(mkdtemp(prefix=VIEW_PREFIX))
+    directory.rmdir()  # only its name was needed
+    create_swept_directory(directory, os.getpid())
+    return mkdtemp(dir=directory)  # the directory itself has the sweeper's file
 
 
 def _mirror(folder: Path, view: Path, hidden: Collection[Path], opened: Collection[Path]) -> None:

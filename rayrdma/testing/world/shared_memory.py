@@ -50,6 +50,7 @@ class SharedMemory:
             start_new_session=True,
         )
         self._roots: dict[Node, _SharedPath] = {}
+        self._swept: list[str] = []  # some are outside the scratch directory
         self._full: set[Node] = set()
         self._allocated: dict[int, list[range]] = {}  # by inode
         self._mappings: WeakValueDictionary[tuple[int, int], _Mapping] = WeakValueDictionary()  # by inode and size
@@ -89,8 +90,9 @@ class SharedMemory:
         (self._full.add if full else self._full.discard)(node)
 
     def close(self) -> None:
-        """Remove the scratch directory."""
-        shutil.rmtree(self._scratch, ignore_errors=True)
+        """Remove the scratch directory, and those that sweepers would have removed."""
+        for directory in self._scratch, *self._swept:
+            shutil.rmtree(directory, ignore_errors=True)
         self._remover.kill()
         self._remover.communicate()
 
@@ -122,6 +124,7 @@ class SharedMemory:
 
     def _create_swept_directory(self, directory: Path, until: int) -> None:
         directory.mkdir(mode=0o700)
+        self._swept.append(os.fspath(directory))
         self.before_change(allocates=True)
         if (owner := self._kernel.processes.get(until)) is None:
             shutil.rmtree(directory, ignore_errors=True)

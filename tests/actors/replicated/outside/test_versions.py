@@ -12,6 +12,7 @@ import ray
 
 import rayrdma
 from rayrdma.actors.replicated.api import upgrade
+from rayrdma.actors.replicated.code import masked_files
 from rayrdma.actors.replicated.code.bundle import NO_CODE, bundle_class
 from rayrdma.actors.replicated.hosting import creation
 from rayrdma.actors.replicated.replica.missing_environment import find_missing
@@ -164,6 +165,10 @@ def test_compiled_code_in_a_replica_cannot_read_such_a_file_either(release, tmp_
         cluster.kill_leader(orders)
         assert orders.__ray_call__(read) in (b"", b"this")  # the superuser can read the placeholder
         assert (tmp_path / "1/bazaar/catalog.txt").read_text() == "pens"
+        view = Path(orders.__ray_call__(lambda self: importlib.import_module("bazaar.steps").__file__))
+        assert view.exists()
+        cluster.kill_leader(orders)
+        assert not view.exists()
 
 
 @pytest.mark.slow
@@ -286,3 +291,22 @@ def test_the_calls_in_the_snapshot_of_an_older_release_keep_the_modules_of_the_j
 def test_missing_packages_do_not_explain_a_missing_file():
     error = FileNotFoundError(2, "No such file or directory", "uploads/17")
     assert find_missing(error, JobEnvironment(fields=("pip",)), NO_CODE) == ""
+
+
+def test_a_replica_that_cannot_hide_such_a_file_does_not_skip_the_upgrade(release, tmp_path, monkeypatch):
+    def fail_once():
+        monkeypatch.setattr(masked_files, "_new_view", new_view)
+        raise OSError("no space left")
+
+    def is_old(self):
+        return Path(importlib.import_module("bazaar.steps").__file__).is_relative_to(tmp_path / "1")
+
+    new_view = masked_files._new_view
+    with SimulatedCluster() as cluster:
+        orders = rayrdma.replicated(replicas=1)(release(1, catalog="pens")._kind).options(name="orders").remote()
+        orders.upgrade(release(2, catalog="inks"))
+        shutil.rmtree(tmp_path / "2")
+        monkeypatch.setattr(masked_files, "_new_view", fail_once)
+        cluster.kill_leader(orders)
+        assert not orders.__ray_call__(is_old)
+        assert masked_files._new_view is new_view
