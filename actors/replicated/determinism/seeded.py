@@ -6,7 +6,7 @@ from contextlib import suppress
 from copy import copy
 from typing import Any
 
-from rayrdma.replication.serde.refusals import report_loss
+from rayrdma.replication.serde.refusals import refuse_lost_setting
 
 ATTRIBUTE = "_rayrdma_generators"
 """The instance attribute that holds the seeded generators, by library. Stored states contain this name."""
@@ -21,7 +21,7 @@ def seeded_generators(value: Any) -> dict[str, Any]:
 
 
 def keep_generator(value: Any, library: str, generator: Any) -> bool:
-    """Store a seeded generator in an actor. If its copies would lose the generator, report that and return False."""
+    """Store a seeded generator in an actor. If its copies would lose it, refuse, or return False in an old replay."""
     if generators := seeded_generators(value):
         generators[library] = generator
         return True
@@ -32,10 +32,10 @@ def keep_generator(value: Any, library: str, generator: Any) -> bool:
     with suppress(AttributeError):
         object.__delattr__(value, ATTRIBUTE)
     message = (
-        f"{type(value).__name__} seeds {library} for the current call only, because its __slots__ or __getstate__ "
+        f"{type(value).__name__} cannot keep the seed of {library}, because its __slots__ or __getstate__ "
         "leave no place for it; keep a seeded generator in an attribute"
     )
-    report_loss(message, message)
+    refuse_lost_setting(message)
     return False
 
 

@@ -74,11 +74,13 @@ def _holding_state(torch: Any, generator: Any, context: MethodContext) -> Iterat
         yield
     finally:
         sources.has_swapped_torch = was_swapped
-        if generator.initial_seed() == own_seed:
-            sources.generators[LIBRARY] = generator.get_state()
-        elif is_command:
-            keep_generator(context.value, LIBRARY, _to_bytes(generator.get_state()))
-        generator.set_state(sources.generators[LIBRARY] if is_nested else outer)
+        try:
+            if generator.initial_seed() == own_seed:
+                sources.generators[LIBRARY] = generator.get_state()
+            elif is_command:
+                keep_generator(context.value, LIBRARY, _to_bytes(generator.get_state()))
+        finally:
+            generator.set_state(sources.generators[LIBRARY] if is_nested else outer)
 
 
 def torch_patches(torch: ModuleType) -> Iterator[Patch]:

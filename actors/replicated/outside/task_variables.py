@@ -1,13 +1,15 @@
 """Keeps the credentials in the ``env_vars`` of plain Ray tasks and actors out of the storage.
 
-They could get there in two ways. A pending call is stored with its options, so it names the variable from which a
+They could get there in three ways. A pending call is stored with its options, so it names the variable from which a
 credential has come instead. A class is stored with the tasks that it refers to, so a stored actor refuses those.
+A state must not hold such a task either.
 """
 
 from __future__ import annotations
 
+import inspect
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import lru_cache
 from typing import Any
 
@@ -20,6 +22,7 @@ from rayrdma.actors.replicated.outside.error_secrets import secrets_in
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.serde.definitions import shipped_parts
 from rayrdma.replication.serde.pickling import Reduced
+from rayrdma.replication.serde.references import TASK_CHECKS
 
 
 def _variables_in(options: Mapping[str, Any]) -> Mapping[str, str]:
@@ -81,3 +84,24 @@ def check_no_task_credentials(cls: type) -> None:
                         f"{cls.__name__} uses a @ray.remote whose env_vars have {name}, which would be stored with its "
                         f"value; move it to the runtime_env of {cls.__name__} or of the job, which tasks inherit"
                     )
+
+
+def _check_for(kind: type) -> Callable[[Any], str] | None:
+    is_from_options = kind.__name__ in ("FuncWrapper", "ActorOptionWrapper") and kind.__module__.startswith("ray.")
+    return _problem_in_state if is_from_options or issubclass(kind, RemoteFunction | ActorClass) else None
+
+
+def _problem_in_state(task: Any) -> str:
+    """Return why a state must not hold a task, a plain actor's class, or the result of their ``options()``."""
+    if issubclass(type(task), RemoteFunction | ActorClass):
+        options = task._default_options
+    else:
+        options = inspect.getclosurevars(type(task).remote).nonlocals.get("updated_options", {})
+    for name, value in _variables_in(options).items():
+        if secrets_in(name, value):
+            remedy = "move it to the runtime_env of the actor or of the job, which tasks inherit"
+            return f"its env_vars have {name}, which would be logged with its value; {remedy}"
+    return ""
+
+
+TASK_CHECKS.append(_check_for)

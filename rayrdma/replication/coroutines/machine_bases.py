@@ -41,6 +41,7 @@ from rayrdma.replication.coroutines.validation import can_restart, still_differs
 from rayrdma.replication.serde.awaitables import loading_into
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.load_check import checked_pickle
+from rayrdma.replication.serde.refusals import collecting_losses, report_loss
 from rayrdma.replication.serde.state import portable_pieces
 from rayrdma.replication.serde.values import check_copyable, load_snapshot
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
@@ -173,7 +174,20 @@ class BaseLayer(CommandLayer):
     # Finding a valid base
 
     def _find_base(self, may_use_frames: bool) -> Image | list[Task]:
-        """Return a valid base of the current state, or else the roots that prevent one."""
+        """Return a valid base of the current state, or else the roots that prevent one.
+
+        Raises:
+            UsageError: the state cannot be pickled, or a base would drop a part of the instance.
+        """
+        with collecting_losses() as losses:
+            found = self._search_base(may_use_frames)
+        if losses:  # no task is to blame for those of the instance
+            checked_pickle(self.value, self.pickled_state, load_aside)
+        for kind, message in losses.items():
+            report_loss(kind, message)
+        return found
+
+    def _search_base(self, may_use_frames: bool) -> Image | list[Task]:
         assert self.scheduler is not None
         may_use_frames = may_use_frames and layout.is_supported()
         if may_use_frames and still_differs(self._differing, self.scheduler.loop):

@@ -12,13 +12,14 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import Context, ContextVar
 from functools import partial
+from itertools import zip_longest
 from typing import Any
 
 from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop, Timer
 from rayrdma.replication.coroutines.event_loop.origins import Origin
 from rayrdma.replication.coroutines.event_loop.tasks import FinishedTask, Task, state_of
 from rayrdma.replication.serde.references import Reference
-from rayrdma.replication.serde.refusals import CannotKeep, report_loss
+from rayrdma.replication.serde.refusals import CannotKeep, is_tolerated, report_lost_part
 
 PRIMITIVE_TYPES = asyncio.Lock, asyncio.Event, asyncio.Condition, asyncio.Semaphore, asyncio.Queue, asyncio.Barrier
 LOOP_TYPES = asyncio.Future, ReplicatedLoop
@@ -71,16 +72,22 @@ def new_future(number: int, is_done: bool) -> asyncio.Future[Any]:
     return FinishedTask(loading_loop(), number) if is_done else loading_loop().task_numbered(number)
 
 
-def fill_future(future: Any, state: tuple[str, Any, dict[str, Any], str | None]) -> None:
-    """Give a future from `new_future` its outcome or its callbacks, the user's attributes, and its name."""
-    kind, content, attributes, name = state
+def fill_future(future: Any, state: tuple[Any, ...]) -> None:
+    """Give a future from `new_future` its outcome or its callbacks, the user's attributes, and its name.
+
+    If a callback has context variables, those of each callback follow.
+    """
+    kind, content, attributes, name, *variables = state
     for attribute, value in attributes.items():
         setattr(future, attribute, value)
     if name is not None:
         future.set_name(name)
     if kind == "pending":
-        for callback in content:
-            future.add_done_callback(callback, context=future.get_loop().context.copy())
+        for callback, values in zip_longest(content, variables, fillvalue=()):
+            context = future.get_loop().context.copy()
+            for variable, value in values:
+                context.run(variable.set, value)
+            future.add_done_callback(callback, context=context)
     else:
         {"result": future.set_result, "exception": future.set_exception, "cancelled": future.cancel}[kind](content)
 
@@ -115,15 +122,17 @@ def _reduce_future(future: Any) -> Any:
             raise CannotKeep("its class is derived from Future", "keep a plain Future in an object of your own")
         if not future.done():
             raise CannotKeep("it is an unfinished gather", "store the tasks, and gather them in the method that waits")
+    variables = []
     for callback, context in () if future.done() else future._callbacks or ():
         if getattr(callback, "__qualname__", "") == "shield.<locals>._outer_done_callback":
             raise CannotKeep("it is an unfinished shield", "store the task, and shield it in the method that waits")
         if not is_waiter(callback):
-            report_lost_variables("a future's callback", context)
+            variables.append(_variables_of(callback, context))
         elif not future.get_loop().runs_waiters_again and has_callbacks(outer_future(callback)):
             raise CannotKeep("a shield or gather that nobody awaits depends on it", "await that inside a task")
     name = future.get_name() if number and future.get_name() != f"Task-{number}" else None
-    return new_future, (number, future.done()), (*outcome_of(future), name), None, None, fill_future
+    state = *outcome_of(future), name, *(variables if any(variables) else ())
+    return new_future, (number, future.done()), state, None, None, fill_future
 
 
 def _refuse_timer(timer: Timer) -> Any:
@@ -166,11 +175,18 @@ def user_variables(context: Context, ambient: Context | None = None) -> dict[str
     return {each.name: value for each, value in found if ambient is None or ambient.get(each, ...) is not value}
 
 
-def report_lost_variables(what: str, context: Context) -> None:
-    """Report the context variables of something that is pickled, which pickle cannot name."""
-    for name in user_variables(context).keys() - {"decimal_context"}:
-        message = f"{what} will not see the context variable {name} in other replicas; pass it as an argument"
-        report_loss(message, message)
+def _variables_of(callback: Any, context: Context) -> list[tuple[ContextVar[Any], Any]]:
+    """Return the context variables to pickle with a future's callback."""
+    if type(getattr(callback, "__self__", None)) in (set, list, dict, deque):  # such as ``tasks.discard``
+        return []
+    names = user_variables(context).keys() - {"decimal_context"}
+    if not is_tolerated():
+        return sorted((each for each in context.items() if each[0].name in names), key=lambda each: each[0].name)
+    # The releases that dropped them have also accepted variables that cannot be pickled.
+    for name in names:
+        message = f"a future's callback will not see the context variable {name} after this restore"
+        report_lost_part(message, message)
+    return []
 
 
 def is_waiter(callback: Any) -> bool:

@@ -10,7 +10,7 @@ from functools import lru_cache
 from operator import attrgetter
 from typing import Any, TypeAlias
 
-from rayrdma.replication.serde.refusals import report_loss
+from rayrdma.replication.serde.refusals import refuse_lost_setting
 
 DECIMAL_ATTRIBUTE = "_rayrdma_decimal"
 """The instance attribute that holds the `Settings`, unless they are the default. Stored states contain this name."""
@@ -61,7 +61,7 @@ def kept_settings(value: Any) -> Settings | None:
 
 
 def keep_settings(value: Any, settings: Settings | None) -> None:
-    """Store settings in an actor's instance. If its copies would lose them, report that instead."""
+    """Store settings in an actor's instance. If its copies would lose them, refuse them instead."""
     if settings == kept_settings(value):
         return
     # Even the default settings must be stored if decimal.DefaultContext has others.
@@ -70,11 +70,12 @@ def keep_settings(value: Any, settings: Settings | None) -> None:
             object.__setattr__(value, DECIMAL_ATTRIBUTE, settings)
             if kept_settings(copy(value)) == settings:
                 return
-        message = (
+        with suppress(AttributeError):
+            object.__delattr__(value, DECIMAL_ATTRIBUTE)
+        refuse_lost_setting(
             f"{type(value).__name__} cannot keep its decimal context, because its __slots__ or __getstate__ leave no "
             "place for it; keep a Context in an attribute, and use it with decimal.localcontext"
         )
-        report_loss(message, message)
     with suppress(AttributeError):
         object.__delattr__(value, DECIMAL_ATTRIBUTE)
 
@@ -112,6 +113,8 @@ class ActorDecimals:
         used = getcontext()
         setcontext(outer)
         if _fields_of(used) != self._fields or used.traps != self._unchanged.traps:
-            if is_command:
-                keep_settings(value, settings_of(used))
-            self._reset(value)
+            try:
+                if is_command:
+                    keep_settings(value, settings_of(used))
+            finally:
+                self._reset(value)

@@ -7,13 +7,13 @@ caller, a message or a primitive's state may well be from another release than t
 from __future__ import annotations
 
 import sys
-from contextvars import ContextVar
 from enum import Enum, Flag
 from functools import lru_cache, reduce
 from operator import or_
 from typing import Any
 
 from rayrdma.replication.serde.definitions import is_importable
+from rayrdma.replication.serde.references import RUNNING_METHOD
 from rayrdma.replication.serde.script_classes import (
     assign_id,
     find_member,
@@ -22,8 +22,6 @@ from rayrdma.replication.serde.script_classes import (
     reduce_by_name,
 )
 
-RUNNING_METHOD: ContextVar[Any] = ContextVar("the context of the running replicated method")
-"""The `MethodContext` of the replicated method that this thread is running. Unset outside of such a method."""
 FORMAT_WITH_NAMES = 8
 """Release 0.6.0. An earlier command must pickle by value again, because its replay compares the bytes of its result."""
 

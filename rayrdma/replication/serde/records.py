@@ -38,8 +38,8 @@ from rayrdma.replication.serde.declared import (
     values_of,
 )
 from rayrdma.replication.serde.digest import HEAP_TYPE_FLAG, PICKLE_HOOKS, cached_property_names, digest
-from rayrdma.replication.serde.enum_members import RUNNING_METHOD, replays_a_release
-from rayrdma.replication.serde.references import IS_NEW_CALL, RECEIVER
+from rayrdma.replication.serde.enum_members import replays_a_release
+from rayrdma.replication.serde.references import IS_NEW_CALL, RECEIVER, RUNNING_METHOD
 from rayrdma.replication.serde.registered import has_serializer
 from rayrdma.replication.serde.script_classes import UPDATE_RECEIVER, Misfit, positional_fields
 from rayrdma.replication.serde.structs import has_post_init, new_struct

@@ -14,6 +14,10 @@ UNMADE_CALL = "unmade"
 """The name of a call by a coroutine that runs again from its first line. It never starts, and equals no real one."""
 RAY_REDUCERS: dict[type, Callable[[Any], Any]] = {}
 """The reducers of references and handles, by base class. The first argument in a result is all that digests cover."""
+TASK_CHECKS: list[Callable[[type], Callable[[Any], str] | None]] = []
+"""Given a type of Ray's tasks, each returns a function that says why a state must not hold one, or ""."""
+RUNNING_METHOD: ContextVar[Any] = ContextVar("the context of the running replicated method")
+"""The `MethodContext` of the replicated method that this thread is running. Unset outside of such a method."""
 RECEIVER: ContextVar[type | None] = ContextVar("the class of the actor that receives a value, or None for a caller")
 IS_NEW_CALL: ContextVar[bool] = ContextVar("whether a call that is not yet logged is loaded", default=False)
 INPUTS: ContextVar[Mapping[str, Any]] = ContextVar("the answers for the pending references that are loaded")

@@ -9,6 +9,8 @@ from warnings import warn
 
 from rayrdma.model.errors import UsageError
 from rayrdma.process_state import per_process
+from rayrdma.replication.consensus.formats import FORMAT_WITH_KEPT_SETTINGS
+from rayrdma.replication.serde.references import RUNNING_METHOD
 
 
 class CannotKeep(TypeError):
@@ -62,6 +64,16 @@ def collecting_losses() -> Iterator[dict[str, str]]:
         yield losses
     finally:
         _collected.reset(token)
+
+
+def refuse_lost_setting(message: str) -> None:
+    """Raise UsageError for a seed or a decimal context that an instance cannot keep, unless a release has stored it."""
+    context = RUNNING_METHOD.get(None)
+    if is_tolerated() or (context is not None and context.moment.format < FORMAT_WITH_KEPT_SETTINGS):
+        warn_safely(message)
+        return
+    _losses.setdefault(message, message)  # so that a checked call is also rolled back
+    raise UsageError(message)
 
 
 def report_lost_part(kind: str, message: str) -> None:

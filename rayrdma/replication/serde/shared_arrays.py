@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from importlib import import_module
 from itertools import combinations
+from operator import getitem
 from types import SimpleNamespace
 from typing import Any
 from zlib import crc32
@@ -68,6 +69,37 @@ def new_view(content: Any, offset: int, dtype: Any, shape: Any, strides: Any, is
     return view
 
 
+def bytearray_under(array: Any) -> bytearray | None:
+    """Return the bytearray whose memory an array uses, if any."""
+    owner = _owner_of(array)
+    return owner if type(owner) is bytearray and array.nbytes else None
+
+
+def reduce_to_view_of(buffer: Any, array: Any) -> Any:
+    """Reduce an array to a view of its `bytearray_under`, as `Block.reduce` does."""
+    reduced = Block(*_bounds(import_module("numpy").frombuffer(buffer, "u1"))).reduce(array)
+    return reduced if reduced is NotImplemented else (new_bytearray_view, (buffer, *reduced[1][1:]))
+
+
+def new_bytearray_view(buffer: bytearray, *layout: Any) -> Any:
+    """Return a `new_view` that keeps a bytearray from being resized. Stored pickles refer to this function by name."""
+    return new_view(import_module("numpy").frombuffer(buffer, "u1"), *layout)
+
+
+def reduce_row(record: Any) -> Any:
+    """Reduce one element of a structured array, which is a view too, by way of an array on the same memory."""
+    if record.base is None or record.dtype.names is None:
+        return NotImplemented
+    return getitem, (import_module("numpy").asarray(record), ())
+
+
+def _owner_of(array: Any) -> Any:
+    owner = array
+    while (base := owner.obj if type(owner) is memoryview else getattr(owner, "base", None)) is not None:
+        owner = base
+    return owner
+
+
 def checksum_of(array: Any) -> int:
     """Return a checksum of an array's elements."""
     if array.flags.forc:
@@ -88,9 +120,7 @@ def _bounds(array: Any) -> tuple[int, int]:
 def _candidates(arrays: Sequence[Any]) -> Sequence[Any]:
     """Leave out the arrays that are alone with the owner of their memory. That is much faster than their addresses."""
     ndarray, owners = import_module("numpy").ndarray, []
-    for owner in arrays:
-        while (base := owner.obj if type(owner) is memoryview else getattr(owner, "base", None)) is not None:
-            owner = base
+    for owner in map(_owner_of, arrays):
         # Another owner, such as a tensor, may use any array's memory.
         if not isinstance(owner, (ndarray, bytearray, bytes, PrivateMapping)):
             return arrays
@@ -105,11 +135,13 @@ class Blocks:
     A block that a pandas object uses is left out. pandas copies shared memory on write, and could not do so in a copy.
 
     Attributes:
+        bytearrays: the ids of those that are pickled themselves, so that their arrays need no block.
         separates_pandas: whether a block that was left out also had an array outside pandas, which a write
             to the other would change, or the other way round.
     """
 
-    def __init__(self, arrays: Sequence[Any], pandas_objects: Sequence[Any]) -> None:
+    def __init__(self, arrays: Sequence[Any], pandas_objects: Sequence[Any], bytearrays: set[int]) -> None:
+        self.bytearrays = bytearrays
         in_pandas = arrays_inside(pandas_objects)
         arrays = [*({id(array): array for array in arrays} | in_pandas).values()]
         merged: list[Block] = []

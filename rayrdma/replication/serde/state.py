@@ -22,6 +22,7 @@ from rayrdma.replication.serde.arrow import is_arrow_array, reduce_arrow_array
 from rayrdma.replication.serde.awaitables import WithTasks
 from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.serde.context_variables import reduce_variable
+from rayrdma.replication.serde.definitions import shipped_parts
 from rayrdma.replication.serde.extra_attributes import (
     may_omit_attributes,
     reduce_with_omitted,
@@ -39,6 +40,7 @@ from rayrdma.replication.serde.pandas_objects import is_frame, is_pandas
 from rayrdma.replication.serde.paths import path_to
 from rayrdma.replication.serde.pickling import CloudPickler, Pickler, is_ordinary
 from rayrdma.replication.serde.plain_data import is_of_library
+from rayrdma.replication.serde.references import TASK_CHECKS
 from rayrdma.replication.serde.refusals import CannotKeep, LosesDetail, report_lost_part
 from rayrdma.replication.serde.registered import has_serializer
 from rayrdma.replication.serde.sentinels import (
@@ -48,7 +50,13 @@ from rayrdma.replication.serde.sentinels import (
     names_by_id,
     reduce_sentinel,
 )
-from rayrdma.replication.serde.shared_arrays import Blocks, checksum_of
+from rayrdma.replication.serde.shared_arrays import (
+    Blocks,
+    bytearray_under,
+    checksum_of,
+    reduce_row,
+    reduce_to_view_of,
+)
 from rayrdma.replication.serde.state_parts import (
     Reducer,
     drops_attributes,
@@ -86,6 +94,7 @@ class _Pass(dict[type, Reducer | None]):
         actor_class: the class whose sentinels are pickled by name.
         ordinary: the types that this pass has met and that need no reducer.
         arrays, pandas_objects: those that this pass has met.
+        bytearrays: the ids of those in the state whose memory one of the arrays uses.
         checksums: each array of a block, with a checksum of what it contained when this pass met it.
         copies_arrays: whether to copy each array as soon as it is met.
         losses: for each way in which a copy will differ, with its remedy, the first part that is affected.
@@ -95,6 +104,7 @@ class _Pass(dict[type, Reducer | None]):
         self.is_strict, self._flattened, self._blocks = is_strict, flattened, blocks
         self.ordinary: set[type] = set()
         self.arrays: list[Any] = []
+        self.bytearrays: set[int] = set()
         self._storages: dict[tuple[int, int], TensorStorage] = {}
         self.pandas_objects: list[Any] = []
         self.checksums: list[tuple[Any, int]] = []
@@ -125,6 +135,8 @@ class _Pass(dict[type, Reducer | None]):
             reducer = self._reduce_storage
         elif issubclass(kind, getattr(numpy, "ndarray", ())):
             reducer = self._reduce_array
+        elif issubclass(kind, getattr(numpy, "void", ())):
+            reducer = reduce_row
         elif is_arrow_array(kind):
             reducer = reduce_arrow_array
         elif any(map(is_pandas, kind.__mro__)) and not issubclass(kind, type | BaseException):
@@ -151,6 +163,9 @@ class _Pass(dict[type, Reducer | None]):
         elif hasattr(kind, "__del__") and not (is_of_library(kind) or deletes_files_when_collected(kind)):
             self.ordinary.discard(kind)
             reducer = partial(self._note_finalizer, reducer)
+        for check in filter(None, (each(kind) for each in TASK_CHECKS)):
+            self.ordinary.discard(kind)
+            reducer = partial(self._check_task, check, reducer)
         if has_serializer(kind):
             self.ordinary.discard(kind)
             reducer = partial(_reduce_registered, reducer)
@@ -162,6 +177,13 @@ class _Pass(dict[type, Reducer | None]):
         if part is not self.instance and not type(part).__module__.startswith("rayrdma."):
             loss = f"{type(part).__name__}.__del__ runs whenever a copy is discarded"
             self.losses.setdefault(f"{loss}; clean up in the actor's __ray_shutdown__ instead", part)
+        return NotImplemented if reducer is None else reducer(part)
+
+    def _check_task(self, check: Callable[[Any], str], reducer: Reducer | None, part: Any) -> Any:
+        # The pickle of a script's state also has its class, whose tasks are checked when it is stored.
+        problem = self.instance is not None and check(part)
+        if problem and (part is self.instance or all(each is not part for each in shipped_parts(self.actor_class))):
+            self.losses.setdefault(problem, part)
         return NotImplemented if reducer is None else reducer(part)
 
     def _reduce_part(self, reducer: Reducer, part: Any) -> Any:
@@ -212,7 +234,11 @@ class _Pass(dict[type, Reducer | None]):
         if self.copies_arrays:
             array = array.copy(order="K")
         self.arrays.append(array)
-        if self._blocks is not None and (block := self._blocks.find(array)) is not None:
+        if self._blocks is not None and id(buffer := bytearray_under(array)) in self._blocks.bytearrays:
+            if (reduced := reduce_to_view_of(buffer, array)) is not NotImplemented:
+                return reduced
+            _report_separated(f"an array ({type(array).__name__}, dtype {array.dtype})", self.is_strict)
+        elif self._blocks is not None and (block := self._blocks.find(array)) is not None:
             self.checksums.append((array, checksum_of(array)))
             if (reduced := block.reduce(array)) is not NotImplemented:
                 return reduced
@@ -275,10 +301,23 @@ def _write(value: Any, new_pickler: NewPickler, reducers: _Pass, max_bytes: floa
     reducers.actor_class = getattr(pickler, "omitted_class", cls)
     try:
         without_collections(pickler.dump, value)
+        reducers.bytearrays = _pickled_bytearrays(pickler, reducers.arrays)
     finally:
         PICKLED_TYPES.get(set()).update(reducers)
         reducers.clear()  # its own methods are in it, and that cycle would keep arrays that the state has dropped
     return pieces
+
+
+def _pickled_bytearrays(pickler: Any, arrays: list[Any]) -> set[int]:
+    """Return the ids of the bytearrays that a finished pickler has written, and whose memory one of the arrays uses."""
+    buffers = [each for each in map(bytearray_under, arrays) if each is not None]
+    if not buffers or not hasattr(pickler, "clear_memo"):
+        return set()
+    # No reducer sees a bytearray, but the memo refers to it. To search the memo would cost as much as the pickle.
+    before = [*map(sys.getrefcount, buffers)]
+    pickler.clear_memo()
+    after = [*map(sys.getrefcount, buffers)]
+    return {id(each) for each, old, new in zip(buffers, before, after, strict=True) if new < old}
 
 
 def _pickler(new_pickler: NewPickler, write: Callable[[Any], object], reducers: _Pass) -> Any:
@@ -331,12 +370,12 @@ def state_pieces(
         if is_strict:
             raise LosesDetail(*loss.rsplit("; ", 1))
         report_lost_part(loss, f"{path_to(part, value) or 'a value in the state'} is not copied faithfully: {loss}")
-    if len(first.arrays) < 2:
+    if len(first.arrays) < 2 and not first.bytearrays:
         return pieces
-    blocks = Blocks(first.arrays, first.pandas_objects)
+    blocks = Blocks(first.arrays, first.pandas_objects, first.bytearrays)
     if blocks.separates_pandas:
         _report_separated("a pandas object", is_strict)
-    if not blocks.blocks:
+    if not (blocks.blocks or blocks.bytearrays):
         return pieces
     pieces.clear()
     second = _Pass(is_strict, flattened, blocks)

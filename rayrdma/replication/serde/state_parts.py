@@ -135,7 +135,7 @@ def kept_content(part: Any) -> list[Any] | None:
     if reduce is ray_reducer(kind):  # the pickles of equal values differ between processes
         return [*reduced[1][0]]
     if reduced[0] is new_future:  # a task's number depends on the version of asyncio
-        return [*reduced[2]]
+        return [*reduced[2][:4]]
     if reduced[0] is new_tensor:
         return tensor_content(part, reduced)
     reduced = as_in_oldest_python(part, reduced)

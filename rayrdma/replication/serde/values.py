@@ -6,7 +6,7 @@ import copyreg
 import pickle
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import _lru_cache_wrapper, cached_property, lru_cache
 from inspect import unwrap
 from itertools import islice
@@ -22,6 +22,8 @@ from rayrdma.process_state import per_process
 from rayrdma.replication.blobs.blob import MIN_BLOB_BYTES, NewBlob
 from rayrdma.replication.blobs.bundle import BUNDLE_PREFIX, is_bundle
 from rayrdma.replication.blobs.pickles import Unpickler
+from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
+from rayrdma.replication.serde.awaitables import loading_into
 from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.serde.definitions import is_importable, used_globals
 from rayrdma.replication.serde.digest import digest
@@ -178,16 +180,12 @@ def refusing_losses(value: Any) -> Iterator[None]:
         yield
     # A fault that each copy has too, such as a __del__, may be in a stored state, which must remain usable.
     if not (losses.keys() <= _lasting_losses or is_tolerated()):
-        try:
-            with collecting_losses():
-                copy = _copy_of(value)
+        with collecting_losses(), suppress(Exception), loading_into(ReplicatedLoop()):
+            copy = _copy_of(value)
             with collecting_losses() as lasting:
                 _copy_of(copy)
-        except Exception:  # only its event loop can copy a state that has tasks
-            lasting = losses
-        else:
             _lasting_losses.update(lasting)
-        for kind in (kind for kind in losses if kind not in lasting):
+        for kind in (kind for kind in losses if kind not in _lasting_losses):
             raise UsageError(losses[kind])
     for kind, message in losses.items():
         report_loss(kind, message)

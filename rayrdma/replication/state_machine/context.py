@@ -15,7 +15,7 @@ from typing import Any, Protocol
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.formats import FORMAT_WITH_CALLS, FORMAT_WITH_OUTCOMES, FORMAT_WITH_STEPS
 from rayrdma.replication.consensus.interface import READ_MOMENT, Moment
-from rayrdma.replication.serde.enum_members import RUNNING_METHOD
+from rayrdma.replication.serde.references import RUNNING_METHOD
 from rayrdma.replication.state_machine.execution import Execution
 from rayrdma.replication.state_machine.outbox import MAX_PENDING_MESSAGES, Outbox
 from rayrdma.replication.state_machine.outbox_records import Outgoing

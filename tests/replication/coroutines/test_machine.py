@@ -239,14 +239,14 @@ def test_a_task_that_the_loop_has_not_created_is_refused():
         Driven(Anything).call("run", instantiates)
 
 
-def test_a_context_variable_that_a_callback_would_lose_causes_a_warning():
+def test_a_context_variable_that_a_callback_would_lose_is_refused():
     async def registers(self):
         contextvars.ContextVar("request").set(1)
         self.future = asyncio.Future()
-        self.future.add_done_callback(self.log.append)
+        self.future.add_done_callback(print)
 
     (actor := Driven(Anything)).call("run", registers)
-    with pytest.warns(UserWarning, match="will not see the context variable request"):
+    with pytest.raises(rayrdma.UsageError, match="no module or class has the context variable request"):
         actor.machine.snapshot()
 
 

@@ -1,5 +1,8 @@
 """The copy of a state contains what the original does, or the value is refused with its attribute's name."""
 
+import asyncio
+import contextvars
+import decimal
 import gc
 import inspect
 import os
@@ -359,6 +362,81 @@ def test_a_stored_state_with_a_finalizer_takes_writes(pool):
         keeper.note()  # the leader checks this call
         keeper.act()
         assert keeper.look()[0] == 8
+
+
+REQUEST = contextvars.ContextVar("request", default="")
+
+
+class BusyKeeper(Keeper):
+    async def start(self):
+        self.release, self.seen = asyncio.Event(), []
+        REQUEST.set("first")
+        self.task = asyncio.create_task(self.wait())
+        self.task.add_done_callback(self.record)
+
+    async def wait(self):
+        await self.release.wait()
+
+    def record(self, task):
+        self.seen.append(REQUEST.get())
+
+    async def finish(self):
+        self.release.set()
+        await self.task
+        await asyncio.sleep(0)
+        return self.seen
+
+
+@pytest.mark.filterwarnings("ignore:.*is not copied faithfully")
+@pytest.mark.parametrize(
+    ("fault", "kept"), [("", (6, 0, None)), ("reduce", (6, 1, None)), ("finalize", (6, 0, True)), ("del", (6, 0, None))]
+)
+def test_no_snapshot_of_a_state_with_tasks_drops_anything(fault, kept):
+    with SimulatedCluster() as cluster:
+        keeper = rayrdma.replicated(BusyKeeper).options(name="keeper").remote()
+        keeper.start()
+        for each in [""] * 5 + [fault]:
+            keeper.act(each)
+        cluster.advance(600)
+        cluster.restart()
+        assert keeper.look() == kept
+        keeper.repair()
+        assert keeper.finish() == ["first"]
+
+
+class Slotted:
+    __slots__ = ()
+
+    def __init__(self, setting=""):
+        self.set(setting)
+
+    def set(self, setting):
+        if setting == "seed":
+            random.seed(7)
+        elif setting:
+            decimal.getcontext().prec = 3
+        return decimal.getcontext().prec
+
+
+class AsyncSlotted:
+    __slots__ = ()
+
+    async def set(self, setting):
+        await asyncio.sleep(0.1)
+        return Slotted.set(self, setting)
+
+
+@pytest.mark.parametrize("setting", ["seed", "decimal context"])
+def test_a_setting_without_a_place_is_refused_in_any_call(setting):
+    with SimulatedCluster():
+        with pytest.raises(rayrdma.UsageError, match=f"cannot keep .*{setting}"):
+            rayrdma.replicated(Slotted).remote(setting)
+        for cls in [Slotted, AsyncSlotted] if setting == "seed" else [Slotted]:  # a task has its own context
+            actor = rayrdma.replicated(cls).remote()
+            assert [actor.set("") for _ in range(5)] == [28] * 5
+            with pytest.raises(rayrdma.UsageError, match=f"cannot keep .*{setting}"):
+                actor.set(setting)
+            assert actor.set("") == 28
 
 
 def test_an_attribute_that_no_copy_can_have_is_refused():

@@ -448,3 +448,19 @@ def test_the_warning_names_the_first_of_many_such_tensors_once(torch):
 @pytest.mark.filterwarnings("ignore:Sparse invariant checks")
 def test_a_sparse_tensor_is_kept(copy, torch):
     assert copy(kept=torch.eye(2).to_sparse()).kept.to_dense().tolist() == [[1, 0], [0, 1]]
+
+
+def test_a_record_stays_linked_to_its_table(copy):
+    table = np.zeros(3, [("stock", "i4"), ("price", "f8")])
+    state = copy(row=table[1], table=table, alone=table.copy()[2])
+    state.row["stock"] = 5
+    assert (state.table["stock"].tolist(), state.alone.item()) == ([0, 5, 0], (0, 0))
+
+
+@pytest.mark.parametrize("size", [16, 1 << 21])
+def test_an_array_stays_linked_to_its_bytearray(copy, size):
+    buffer = bytearray(size)
+    words = np.frombuffer(buffer, "<u2", offset=2)
+    state = copy(words=words, buffer=buffer, odd=words[1::2], alone=np.frombuffer(bytearray(8)))
+    state.buffer[4] = 7
+    assert (type(state.buffer), state.words[1], state.odd[0], state.alone.tolist()) == (bytearray, 7, 7, [0])

@@ -15,6 +15,7 @@ from random import choice
 from random import random as uniform
 from uuid import uuid1, uuid4
 
+import msgspec
 import numpy as np
 import pytest
 from numpy.random import rand, seed
@@ -26,6 +27,7 @@ from rayrdma.actors.replicated.watch.known import Known
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import READ_MOMENT
 from rayrdma.replication.serde.values import dump, load
+from rayrdma.version import FORMAT
 from tests.actors.replicated.determinism.machines import START_NS, call, machine_of, moment, restored, run
 
 SOURCES = {
@@ -144,9 +146,11 @@ class Selective(Dice):
 
 
 @pytest.mark.parametrize("cls", [Slotted, Selective])
-def test_a_seed_that_cannot_be_kept_lasts_one_call_and_warns(cls):
+def test_a_seed_that_cannot_be_kept_is_refused_except_in_a_releases_call(cls):
     machine = machine_of(cls)
-    with pytest.warns(UserWarning, match=f"^{cls.__name__} seeds .*random for the current call only"):
+    with pytest.raises(rayrdma.UsageError, match=f"{cls.__name__} cannot keep the seed of .*random"):
+        call(machine, "seed", msgspec.structs.replace(moment(), format=FORMAT), 42)
+    with pytest.warns(UserWarning, match="cannot keep the seed"):
         assert call(machine, "seed", moment(), 42) == plain_rolls(1)[0]
     assert call(machine, "roll", moment(1)) == call(machine_of(Dice), "roll", moment(1))
 

@@ -64,3 +64,28 @@ def test_only_a_stored_class_is_refused_and_only_for_a_credential(world):
     assert payments.pay() == "plain text"
     with pytest.raises(rayrdma.UsageError, match="env_vars have API_KEY"):
         payments.upgrade(class_with(OWN))
+
+
+class Holder:
+    def __init__(self, way=""):
+        self.task = ray.remote(runtime_env={"env_vars": {"HEADER": "plain text"}})(header)
+        self.hold(way)
+
+    def hold(self, way):
+        if way:
+            self.task = self.task.options(**OWN) if way == "options" else ray.remote(**OWN)(header)
+
+    def call(self):
+        return ray.get(self.task.remote())
+
+
+@pytest.mark.filterwarnings("ignore:.*is not copied faithfully")
+@pytest.mark.parametrize("way", ["options", "decorator"])
+def test_a_state_cannot_hold_a_task_with_a_credential(world, way):
+    stored = rayrdma.replicated(Holder).options(name="holder", storage_path=world.disk.path)
+    with pytest.raises(rayrdma.UsageError, match=r"Holder\.task.* env_vars have API_KEY, .* which tasks inherit"):
+        stored.remote(way)
+    holder = stored.remote()
+    with pytest.raises(rayrdma.UsageError, match="env_vars have API_KEY"):
+        holder.hold(way)
+    assert holder.call() == "plain text"
