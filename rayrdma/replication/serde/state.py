@@ -160,7 +160,7 @@ class _Pass(dict[type, Reducer | None]):
         if kind in DISARMED_CLASSES:
             self.ordinary.discard(kind)
             reducer = partial(reduce_disarmed, reducer)
-        elif hasattr(kind, "__del__") and not (is_of_library(kind) or deletes_files_when_collected(kind)):
+        elif _has_own_finalizer(kind) and not deletes_files_when_collected(kind):
             self.ordinary.discard(kind)
             reducer = partial(self._note_finalizer, reducer)
         for check in filter(None, (each(kind) for each in TASK_CHECKS)):
@@ -260,6 +260,11 @@ class _Pass(dict[type, Reducer | None]):
             return NotImplemented
         added = {name: value for name, value in vars(part).items() if name[:1] != "_"}
         return with_attributes(part.__reduce_ex__(pickle.HIGHEST_PROTOCOL), added)
+
+
+def _has_own_finalizer(kind: type) -> bool:
+    """Return whether the user has written a class's ``__del__``. A subclass of ``StringIO`` only inherits one."""
+    return any("__del__" in vars(base) and not is_of_library(base) for base in kind.__mro__)
 
 
 def _reduce_registered(otherwise: Reducer | None, part: Any) -> Any:

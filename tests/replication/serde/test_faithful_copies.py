@@ -5,6 +5,7 @@ import contextvars
 import decimal
 import gc
 import inspect
+import io
 import os
 import random
 import sqlite3
@@ -444,6 +445,14 @@ def test_an_attribute_that_no_copy_can_have_is_refused():
     tally.source = Holder(numbers=(number for number in [1]))
     with pytest.raises(rayrdma.UsageError, match=r"^Holder\.value.* cannot be copied"):
         copied(value=tally)
+
+
+class Transcript(io.StringIO):
+    pass
+
+
+def test_a_finalizer_that_is_inherited_from_a_library_is_accepted():
+    assert copied(value=Transcript("text")).value.getvalue() == "text"
 
 
 def test_a_hard_mask_stays_hard():
