@@ -31,6 +31,8 @@ def check_deadlines(cls: type) -> None:
         return
     methods = [*_parsed_methods(functions)]
     flow = _Flow(methods)
+    if any(map(flow.returns_clock, methods)):  # a caller may pass the actor's own reading back
+        return
     for method in methods:
         if name := next(flow.compared_with_clock(method), ""):
             raise UsageError(
@@ -117,6 +119,11 @@ class _Flow:
                 stores.append((target.value, value))
             if (key := _key(method, target))[1]:
                 self._sources[key].append((method, value))
+
+    def returns_clock(self, method: _Method) -> bool:
+        """Return whether a public method returns a time on the actor's clock."""
+        results = (part.value for part in ast.walk(method) if isinstance(part, ast.Return) and part.value)
+        return method.name[0] != "_" and any(self._value(method.name, each).readings == 1 for each in results)
 
     def compared_with_clock(self, method: _Method) -> Iterator[str]:
         """Yield the values of callers that a method compares with the clock, or from which it subtracts a reading."""

@@ -114,3 +114,18 @@ def test_durations_work_and_an_upgrade_is_checked_too():
         assert actor.work(60, 5)
         with pytest.raises(rayrdma.UsageError, match="compares deadline"):
             actor.upgrade(Compares)
+
+
+class Stopwatch:
+    def start(self):
+        return time.monotonic()
+
+    def elapsed(self, started):
+        return started - time.monotonic() < 0
+
+    def is_over(self, started, seconds):
+        return time.monotonic() - started > seconds
+
+
+def test_a_caller_may_pass_the_actors_own_reading_back():
+    check_deadlines(Stopwatch)
