@@ -11,6 +11,8 @@ from .write_traps import PLAIN_CONTAINERS, WRITING_METHODS
 
 _REFLECTION = frozenset(("setattr", "delattr", "vars", "globals", "exec", "__dict__", "__setattr__", "__delattr__"))
 _HEAP_FUNCTIONS = frozenset(("heapq", "heappush", "heappop", "heapify", "heapreplace", "heappushpop"))
+_EXACT_WRITERS = frozenset(("pickle", "_pickle", "cloudpickle", "dill", "marshal", "yaml", "pprint"))
+"""These libraries write a subclass of a container differently, or not at all."""
 _LOADS = "LOAD_ATTR", "LOAD_METHOD"
 _CONSTRUCTION = frozenset(("__init__", "__post_init__", "__setattr__", "__delattr__"))
 """These methods fill new objects. If one changes a shared object, the code that undoes that is found instead."""
@@ -36,6 +38,11 @@ class Assignments:
         is_method = owner not in ("", "<locals>") and code.co_varnames[:1] == ("self",)
         for each in code_in(code):
             self._add_code(each, self._names_on_self[owner] if is_method else self._names)
+
+    def add_module(self, name: str) -> None:
+        """Add a module that the functions use."""
+        if not _EXACT_WRITERS.isdisjoint(name.split(".")):
+            self.bypassed.update(kind.__name__ for kind in PLAIN_CONTAINERS)
 
     def _add_code(self, code: CodeType, on_self: set[str]) -> None:
         is_construction = code.co_name in _CONSTRUCTION

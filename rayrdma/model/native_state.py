@@ -22,6 +22,8 @@ def is_stateless(value: Any) -> bool:
     kind = type(value)
     if kind.__module__.partition(".")[0] in _STATELESS_PACKAGES or hasattr(kind, "__get__"):
         return True
+    if kind.__name__ == "BlockValuesRefs":  # pandas lists the views of a table there, also those that only read it
+        return True
     if isinstance(value, io.IOBase) and not isinstance(value, io.StringIO | io.BytesIO):
         return value.closed or value.writable()
     return _is_hashed_by_value(value) and not isinstance(value, Collection)

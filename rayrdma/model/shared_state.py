@@ -190,18 +190,24 @@ class SharedState:
         return not is_library_file(file) if file else module not in sys.modules and not module.startswith("rayrdma.")
 
     def _visit(self, name: str, value: Any) -> None:
+        if isinstance(value, FunctionType | BuiltinFunctionType | type):
+            self._assignments.add_module(str(value.__module__))
         if isinstance(value, FunctionType):
             self._visit_function(value)
         elif isinstance(value, classmethod | staticmethod | MethodType | BuiltinFunctionType):
             self._visit_method(name, value)
         elif isinstance(value, property | cached_property | partial):
-            self._add(name, *(getattr(value, part, None) for part in ("fget", "fset", "func", "args")))
+            self._add(name, *(getattr(value, part, None) for part in ("fget", "fset", "func", "args", "keywords")))
         elif isinstance(value, type):
-            if self._is_own(value.__module__) and not issubclass(value, Enum):
-                self._add(name, *value.__bases__)
+            if value in PLAIN_CONTAINERS:  # as in ``HANDLERS[type(table)]``
+                self._assignments.bypassed.add(value.__name__)
+            elif self._is_own(value.__module__) and issubclass(value, Enum):
+                self._add(name, *value.__members__.values())
+            elif self._is_own(value.__module__):
+                self._add(name, *(base for base in value.__bases__ if base not in PLAIN_CONTAINERS))
                 self._visit_attributes(value, f"the class attribute {value.__name__}.{{}}")
         elif isinstance(value, ModuleType):
-            return  # `_visit_function` knows which of its variables are used
+            self._assignments.add_module(value.__name__)  # `_visit_function` knows which of its variables are used
         elif hasattr(type(value), "cache_info"):
             self._visit_cache(value)
         elif isinstance(value, dict | list | set | deque):
@@ -281,6 +287,8 @@ class SharedState:
         label = _attribute_label(name)
 
         def is_memo(attribute: str, earlier: Any) -> bool:
+            if isinstance(instance, Enum) and attribute == "_inverted_":  # a flag remembers the result of ``~``
+                return True
             memo = getattr(kind, attribute, None)
             if not isinstance(memo, cached_property) or earlier is not _MISSING:
                 return False
@@ -381,6 +389,7 @@ class SharedState:
         names = {name for each in code_in(code) for name in each.co_names}
         modules = [each for each in map(function.__globals__.get, names) if isinstance(each, ModuleType)]
         for imported in dict.fromkeys(_imported_names(function)):
+            self._assignments.add_module(imported)
             if isinstance(module := sys.modules.get(imported), ModuleType):
                 modules.append(module)
             else:

@@ -35,7 +35,7 @@ class WriteTraps:
     def __init__(self) -> None:
         self.is_sprung = False
         self._classes: dict[type, type] = {}
-        self._containers: list[Any] = []
+        self._containers: list[tuple[Any, type]] = []  # each with its original class
         self._arrays: list[tuple[str, Any]] = []
 
     @property
@@ -49,8 +49,9 @@ class WriteTraps:
             return kind in self._classes.values()
         if kind not in self._classes:
             self._classes[kind] = self._create_class(kind)
-        self._containers.append(container)
+        # Ctrl-C may arrive between any two lines, here and in `_remove`. In this order, it can only leak a reference.
         _add_reference(self._classes[kind])  # the garbage collector expects each instance to own one
+        self._containers.append((container, kind))
         _set_class(container, self._classes[kind])
         return True
 
@@ -70,10 +71,17 @@ class WriteTraps:
 
     def remove(self) -> None:
         """Make all containers and arrays as they were."""
+        try:
+            self._remove()
+        finally:
+            self._remove()  # finishes the work after Ctrl-C
+
+    def _remove(self) -> None:
         while self._containers:
-            trap = type(container := self._containers.pop())
-            _set_class(container, trap.__mro__[1])
-            _drop_reference(trap)
+            container, kind = self._containers[-1]
+            _set_class(container, kind)
+            self._containers.pop()
+            _drop_reference(self._classes[kind])
         # A view can become writable only after its base.
         for _, array in sorted(self._arrays, key=lambda each: each[1].base is not None):
             with suppress(ValueError):

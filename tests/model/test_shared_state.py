@@ -2,13 +2,16 @@
 
 import collections
 import dataclasses
+import enum
 import functools
 import heapq
 import io
 import itertools
 import logging
+import marshal
 import pathlib
 import pickle
+import pprint
 import queue
 import random
 import re
@@ -19,9 +22,11 @@ from copy import deepcopy
 
 import networkx
 import numpy as np
+import pandas as pd
 import pytest
 
 from rayrdma import Experiment, Protocol, Record, ScalingConfig, Value, explore
+from rayrdma.model import write_traps
 from rayrdma.model.errors import ProtocolError
 from rayrdma.model.shared_state import SharedState, shared_state_of
 from tests.model import hand  # noqa: F401  a module that is first imported in a run has its own test
@@ -79,6 +84,9 @@ def registry(name, *, size=0):
 SLOTTED, CONFIG, WRAPPED, GRAPH, PENDING = Slotted({}), Config(), collections.UserDict(), networkx.path_graph(3), []
 
 
+BOUND, Role = functools.partial(remember, seen=[]), enum.Enum("Role", {"LEADER": []})
+
+
 def import_and_change(value):
     from tests.model.hand import HandProcess
 
@@ -106,6 +114,8 @@ SHARING = {
     "the class attribute Mine.leader": lambda self, value: setattr(type(self), "leader", value),
     "the class attribute Helper.made": lambda self, value: setattr(Helper, "made", Helper.made + 1),
     "the global SEEN": lambda self, value: SEEN["inner"].append(value),
+    "the global BOUND": lambda self, value: BOUND(value),
+    "the global Role": lambda self, value: Role.LEADER.value.append(value),
     "the global TOTAL": lambda self, value: count_globally(),
     "a default argument of remember": lambda self, value: remember(value),
     "the global SLOTTED": lambda self, value: SLOTTED.heard.update({0: value}),
@@ -251,6 +261,62 @@ def test_a_librarys_object_may_be_named_but_not_changed(create, use):
     use(shared)
 
 
+NUMBERS, KINDS, MODE = [*range(1000)], {list: "a list"}, enum.Flag("Mode", "READ WRITE").READ
+LATENCIES = pd.DataFrame([[1, 2], [3, 4]], index=["x", "y"], columns=["x", "y"])
+READS = {
+    "pickle": lambda: pickle.dumps(NUMBERS),
+    "marshal": lambda: marshal.dumps(NUMBERS),
+    "pprint": lambda: pprint.pformat(NUMBERS),
+    "type": lambda: KINDS.get(type(NUMBERS)),
+    "flag": lambda: ~MODE,
+    "pandas": lambda: (LATENCIES.loc["x", "y"], LATENCIES["x"]["y"], LATENCIES.iloc[1].sum()),
+}
+
+
+@pytest.mark.parametrize("name", READS)
+def test_a_constant_reads_the_same_in_a_run_as_outside(name):
+    read = READS[name]
+
+    class Reads(Base):
+        def act(self, value):
+            read()
+
+    with shared_state_of(Reads).guard():
+        inside = read()
+    assert inside == read()
+
+
+def test_a_write_to_a_data_frame_is_refused():
+    class Writes(Base):
+        def act(self, value):
+            LATENCIES.loc["x", "x"] += 1
+
+    with pytest.raises(ProtocolError, match="changes the global LATENCIES"):
+        Experiment(Writes).run()
+
+
+@pytest.mark.parametrize("interrupted", [1, 2])
+def test_ctrl_c_leaves_no_trap_behind(interrupted, monkeypatch):
+    calls, set_class, tables = itertools.count(), write_traps._set_class, ([1], {2: 3})
+
+    def set_class_or_interrupt(instance, kind):
+        if next(calls) == interrupted:
+            raise KeyboardInterrupt
+        set_class(instance, kind)
+
+    def run(traps):
+        try:
+            for table in tables:
+                traps.add_container(table)
+        finally:
+            traps.remove()
+
+    monkeypatch.setattr(write_traps, "_set_class", set_class_or_interrupt)
+    with pytest.raises(KeyboardInterrupt):
+        run(write_traps.WriteTraps())
+    assert [*map(type, tables)] == [list, dict]
+
+
 class Row(Record):
     items: Value
 
@@ -274,7 +340,7 @@ def test_a_large_table_that_is_only_read_is_not_compared_between_events(monkeypa
             row, self.weight = TABLES["list"][self.process.id], TABLES["sites"][0].weight
             self.weight += TABLES["array"][1] + TABLES["graph"].degree[1] + len(str(TABLES["values"][1]))
             for table in row, TABLES["set"], TABLES["queue"]:
-                for copy in table.copy(), deepcopy(table), pickle.loads(pickle.dumps(table)):
+                for copy in table.copy(), deepcopy(table):
                     assert (type(copy), copy, repr(copy)) == (table.__class__, table, repr(table))
                     copy.clear()
             self.process.broadcast(Row(row))
