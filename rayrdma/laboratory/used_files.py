@@ -10,10 +10,11 @@ import hashlib
 import os
 import sys
 import sysconfig
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import cache, wraps
 from importlib.util import source_from_cache
+from itertools import product
 from pathlib import Path
 from types import FrameType
 from typing import Any
@@ -26,6 +27,7 @@ MISSING = "missing"
 """The digest of a file that cannot be read. Creating such a file is an edit too."""
 _PROBES = "stat", "lstat", "access"
 """The functions of `os` through which Python finds out whether a file exists. They raise no audit event."""
+_IMPORT_MODULES = "importlib", "_frozen_importlib"
 _JOB_COPIES = "/runtime_resources/"
 """A part of the paths under which Ray keeps temporary copies of a job's files."""
 
@@ -79,21 +81,44 @@ def _install_hooks() -> None:
     """Add the hooks. An audit hook can never be removed again, so only workers and actors get them."""
     _library_folders()  # this opens files itself
     sys.addaudithook(_audit)
+    sys.meta_path.append(_MissingModules())
     for name in _PROBES:
         setattr(os, name, _recording(getattr(os, name)))
+
+
+class _MissingModules:
+    """The last of Python's finders, which is asked only for a module that no other has found."""
+
+    def find_spec(self, name: str, path: Sequence[str] | None, target: object = None) -> None:
+        """Record the files that would make an optional import of the user's code succeed."""
+        frame = sys._getframe(1)
+        while frame.f_back is not None and str(frame.f_globals.get("__name__")).startswith(_IMPORT_MODULES):
+            frame = frame.f_back
+        if _is_watching and _is_users_code(frame):
+            for folder, ending in product(sys.path if path is None else path, ("", ".py")):
+                _record(EXISTS, Path(folder, name.rpartition(".")[2] + ending))
 
 
 def _recording(probe: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(probe)
     def recorded(path: Any, *arguments: Any, **named: Any) -> Any:
-        if _is_watching and named.get("dir_fd") is None and _is_users_request(sys._getframe(1)):
+        if _is_watching and named.get("dir_fd") is None and _is_users_request(caller := sys._getframe(1)):
             _record(EXISTS, path)
+            if probe.__name__ != "access" and _may_use_size(caller):
+                _record("", path)
         return probe(path, *arguments, **named)
 
     for capable in os.supports_fd, os.supports_dir_fd, os.supports_follow_symlinks, os.supports_effective_ids:
         if probe in capable:
             capable.add(recorded)
     return recorded
+
+
+def _may_use_size(caller: FrameType) -> bool:
+    """Return whether the user's code gets the result of a ``stat``, unlike that of ``exists``."""
+    while caller.f_back is not None and caller.f_code.co_name in ("stat", "lstat", "getsize"):
+        caller = caller.f_back
+    return _is_users_code(caller)
 
 
 def _audit(event: str, arguments: tuple[Any, ...]) -> None:
@@ -144,10 +169,15 @@ def _is_users_request(frame: FrameType | None, may_import: bool = False) -> bool
         # An import lists every directory in ``sys.path``, and a warning looks for the source of its line.
         if package in ("rayrdma", "linecache") or (file.startswith("<frozen importlib") and not may_import):
             return False
-        if not (file.startswith("<frozen ") or _is_library(file) or package == "ray"):
+        if _is_users_code(frame):
             return True
         frame = frame.f_back
     return False
+
+
+def _is_users_code(frame: FrameType) -> bool:
+    package, file = str(frame.f_globals.get("__name__")).partition(".")[0], frame.f_code.co_filename
+    return not (file.startswith("<frozen ") or _is_library(file) or package in ("ray", "rayrdma"))
 
 
 @cache

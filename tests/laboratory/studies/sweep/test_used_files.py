@@ -83,6 +83,28 @@ def test_a_file_that_is_only_looked_for_counts_but_its_content_does_not(agrees):
     assert sweep().new_runs == 0
 
 
+@pytest.mark.parametrize(
+    "size", ["os.path.getsize('data')", "os.stat('data').st_size", "pathlib.Path('data').stat()[6]"]
+)
+def test_the_size_of_a_file_counts(size):
+    write(f"{size} == 0")
+    Path("data").touch()
+    assert sweep().verdicts == {"decided": 2}
+    Path("data").write_text("more")
+    with pytest.warns(UserWarning, match="a file of mine has changed"):
+        assert sweep().verdicts == {"violated": 2}
+
+
+def test_a_module_that_was_missing_counts_once_it_exists():
+    write("agrees()", "def agrees():\n try: importlib.import_module('optional_rule')\n except ImportError: return True")
+    assert sweep().verdicts == {"decided": 2}
+    Path("unrelated.py").touch()
+    assert sweep().new_runs == 0
+    Path("optional_rule.py").touch()
+    with pytest.warns(UserWarning, match="a file of mine has changed"):
+        assert sweep().verdicts == {"violated": 2}
+
+
 def test_what_a_point_writes_does_not_count():
     write("pathlib.Path('log').write_text('x' * self.process.n) and pathlib.Path('log').read_text()")
     assert sweep().verdicts == {"decided": 2}
