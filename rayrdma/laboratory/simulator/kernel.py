@@ -144,7 +144,8 @@ class Kernel(Engine):
 
         Args:
             until_finished: whether to stop once every live, correct process has finished, and the round no longer
-                lingers. What is then in flight still arrives, because it may make a process decide again.
+                lingers. For a limited number of events, what is then in flight still arrives, and timers that have
+                not repeated still fire, because they may make a process decide again.
         Raises:
             ProtocolError: the protocol broke a rule of the model.
         """
@@ -152,7 +153,7 @@ class Kernel(Engine):
         heap = self._heap
         events = 0
         shared_state = self.shared_state
-        stop_at = event_limit
+        stop_at, has_timer = event_limit, False
         lingers: bool | None = None  # found once, because that visits all processes
         while heap and events < event_limit:
             if until_finished and self.all_finished():
@@ -161,8 +162,14 @@ class Kernel(Engine):
                     stop_at = event_limit
                 else:
                     stop_at = min(stop_at, 2 * events + MIN_EVENTS_AFTER_FINISH)
-                    if events >= stop_at or not any(entry[2] in self._in_flight for entry in heap):
+                    if events >= stop_at:
                         break
+                    # Each test is slow only if it fails, so the one that held at the previous event comes first.
+                    has_timer = has_timer and self.awaits_timer(repeats=1)
+                    if not (has_timer or any(entry[2] in self._in_flight for entry in heap)):
+                        has_timer = self.awaits_timer(repeats=1)
+                        if not has_timer:
+                            break
             elif lingers is not None:  # a process has restarted
                 lingers, stop_at = None, event_limit
             if shared_state.is_sampling:

@@ -5,6 +5,7 @@ import pytest
 import rayrdma
 from rayrdma import Crash, Experiment, Pause, Protocol, Record, Restart, RunConfig, Violation, explore
 from rayrdma.events import Noted
+from rayrdma.model.errors import ProtocolError
 from rayrdma.model.protocol import tolerated_failures
 
 
@@ -87,9 +88,9 @@ class Heartbeats(Plain):
             await process.sleep(10)
 
 
-def test_a_round_that_goes_on_ends_at_the_last_decision_and_replays(tmp_path):
+def test_a_round_that_goes_on_ends_once_its_timers_repeat_and_replays(tmp_path):
     result = Experiment(Heartbeats, run=RunConfig(rounds=2, storage=tmp_path)).run()
-    assert (result.verdict, result.costs.messages) == ("decided", 3)
+    assert (result.verdict, result.costs.messages) == ("decided", 6)
     again = rayrdma.replay(f"{result.folder}/replay.json")
     assert (again.verdict, again.costs) == ("decided", result.costs)
 
@@ -148,6 +149,21 @@ def test_a_round_lingers_for_no_endless_timer_and_has_no_verdict_before_a_new_on
     result = Experiment(type("Mine", (DecidesLater,), {"sleeper": None}), run=RunConfig(max_events=1000)).run()
     assert result.verdict == "decided"
     assert Experiment(DecidesLater, run=RunConfig(max_events=50)).run().verdict == "unknown"
+
+
+class DecidesTwice(DecidesLater):
+    async def propose(self, value):
+        self.process.decide("v0")
+        with self.process.nursery() as nursery:
+            nursery.start(self.beat())
+            await self.pause(self.nap)
+            self.process.decide("v1")
+
+
+def test_a_second_decision_after_a_timer_is_caught():
+    with pytest.raises(ProtocolError, match="a process decides once"):
+        Experiment(type("Mine", (DecidesTwice,), {"nap": 20})).run()
+    assert explore(type("Mine", (DecidesTwice,), {"nap": 1000}), 3).verdict == "violated"
 
 
 class Incarnations(Plain):

@@ -121,7 +121,8 @@ class Case:
                 observation = observe(stepper)
                 # Closing the stepper cancels the timers, so ask now.
                 ended = round_is_over(stepper) or (short and stepper.all_finished() and not stepper.has_only_settled())
-                lingers = ended and stepper.has_only_settled() and stepper.awaits_timer(ENDLESS)
+                repeats = ENDLESS if stepper.has_only_settled() else 0 if short else 1
+                lingers = ended and stepper.awaits_timer(repeats)
                 goals = goals_met(observation)
                 checked = run_checks(observation, model=self.scenario.seed % SEEDS_PER_MODEL_CHECK == 0)
                 wrong = self._find_violations(stepper, observation, checked)
@@ -199,7 +200,7 @@ class CaseResult:
             raises it.
         unchecked: the checks that the verdict depends on and that could not run, each with the reason.
         has_struck: returns whether one of the scenario's faults affected the run.
-        lingers: whether it stopped while a timer that has not proved endless could make a settled process decide.
+        lingers: whether it stopped while a timer that has not proved endless could make a process decide.
     """
 
     choices: tuple[int, ...]
