@@ -6,6 +6,8 @@ import sys
 
 import rayrdma
 
+CLIENTS = {}
+"""Each kind's client. As an attribute of its method, one would flag every call that uses ``getattr(self, kind)``."""
 TO_CLOSE = vars(sys).setdefault("corpus_to_close", contextlib.ExitStack())
 """What replicas have opened. Each simulated replica imports this module again, so the stack is kept in `sys`."""
 
@@ -35,7 +37,7 @@ class Subject:
     @rayrdma.read
     def connect(self, kind, address):
         """Open a kind's client in the leader, so that the write under test opens nothing."""
-        if (client := getattr(getattr(self, kind), "client", None)) is not None:
+        if (client := CLIENTS.get(kind)) is not None:
             client(address)
 
     @rayrdma.read
@@ -54,7 +56,7 @@ def uses(client):
     """Name the cached function that opens a kind's client, for `Subject.connect`."""
 
     def mark(method):
-        method.client = client
+        CLIENTS[method.__name__] = client
         return method
 
     return mark

@@ -19,6 +19,7 @@ def create(cls, size, storage_path, name="subject", **options):
     actor = rayrdma.replicated(cls).options(name=name, storage_path=str(storage_path), **options).remote(size)
     actor.visit(0)
     wait_until_whole(actor)
+    assert not actor.status().nondeterministic, "a call that copies the state would hide the fault of another"
     return actor
 
 
