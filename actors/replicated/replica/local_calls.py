@@ -20,6 +20,7 @@ from rayrdma.replication.consensus.entries import Command, Open
 from rayrdma.replication.consensus.invariants import InvariantBroken
 from rayrdma.replication.consensus.serving import ReadCall
 from rayrdma.replication.consensus.sessions import AskAgain
+from rayrdma.replication.consensus.state import ExecutionLost
 from rayrdma.steady_clock import monotonic
 
 REMOTE_COMMIT_TIMEOUT_S = 0.2
@@ -76,7 +77,7 @@ class LocalCalls:
                 supervisor.on_progress(incarnation)
             except BaseException as error:
                 incarnation.fail(error)
-                if isinstance(error, Diverged | InvariantBroken) or supervisor.check_share_lost():
+                if isinstance(error, Diverged | ExecutionLost | InvariantBroken) or supervisor.check_share_lost():
                     return AskAgain()
                 raise
         if incarnation.process.ready:  # run the tasks that this request has woken, such as another caller's wait

@@ -187,3 +187,14 @@ def test_an_unknown_call_that_is_refused_without_a_savepoint_runs_once(method, r
         assert (actor.act(""), os.fstat(file).st_size) == (1, 1)
         cluster.kill_leader(actor)
         assert actor.act("") == 2
+
+
+@pytest.mark.world
+def test_a_joined_leader_that_restarts_to_undo_a_call_raises_the_refusal(file):
+    with SimulatedCluster(storage=False):
+        actor = rayrdma.replicated(Worker).remote().join(leads=True)
+        for _ in range(5):  # so that the next call is not due
+            actor.share(False)
+        with pytest.raises(rayrdma.UsageError, match="the global seen"):
+            actor.share(True, file)
+        assert os.fstat(file).st_size == 1
