@@ -34,6 +34,7 @@ from tests.mutation import rejecting_missing_names
 from tests.simulation.actors import SOURCES
 from tests.simulation.generated import FAILURES, LARGE_PADDING_BYTES, Method, Program, check, past_its_trials
 from tests.simulation.mutants.mutant import ROOT, Mutant
+from tests.simulation.test_second_replay import read_from_follower, snapshot_before_verdict, wait_for_verdict
 
 PATCHES = read_patches(Path(__file__).with_name("execution_rules.diff"))
 pytestmark = pytest.mark.world
@@ -344,6 +345,9 @@ SCENARIOS = {
         released_entry,
         follower_trial,
         outside_change,
+        read_from_follower,
+        snapshot_before_verdict,
+        wait_for_verdict,
     )
 } | {
     "repair": program((PID, True), "settle", "kill"),

@@ -343,7 +343,7 @@ class Journaler:
     def checkpoint(self) -> bool:
         """As the leader, store a snapshot unless one has all acknowledged calls. Return whether one has them now."""
         term = self._replica.leader
-        if term is None or not term.prepared.done:
+        if term is None or not term.prepared.done or self._replica.is_opening:
             return False
         return self._checkpoints.store_if_outdated(max(term.tail, self._replica.state.applied))
 
@@ -414,7 +414,8 @@ class Journaler:
                     if not self._has_log():
                         return self._stop_responding()
                     self._write_heartbeat(now, IDLE_PAUSE_S if is_idle and self._is_bucket else 0.0)
-            self._checkpoints.poll(None if leader is None else self._journal, self._replica.state.sessions.size)
+            if not self._replica.is_opening:  # a restore would trust a snapshot of the unconfirmed state (E9)
+                self._checkpoints.poll(None if leader is None else self._journal, self._replica.state.sessions.size)
             if self.last_error:
                 self.last_error = ""
                 background_failures.resolve(self._actor_id, JOURNAL_JOB)

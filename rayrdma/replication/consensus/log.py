@@ -223,6 +223,11 @@ class Replica:
             self._announce(memories)
         await self.process.event()  # block forever, because returning would end the term
 
+    @property
+    def is_opening(self) -> bool:
+        """Whether this replica leads, but serves no client yet."""
+        return (leader := self.leader) is not None and leader.opening is not None
+
     async def open_term(self, leader: Leader) -> None:
         """Propose the audits that must precede the first client's request, and then let the term serve clients."""
         await leader.prepared
@@ -234,6 +239,7 @@ class Replica:
                 leader.opening = [*audits]
                 leader.propose()
             await self.process.sleep(OPENING_POLL_MS)
+            self.state.clock.not_serving()  # nobody can renew a lease meanwhile (T3)
 
     async def propose_audits(self, leader: Leader) -> None:
         """Propose the audits that become due while this replica leads. Never returns."""

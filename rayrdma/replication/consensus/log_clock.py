@@ -161,6 +161,11 @@ class LogClock:
         self._sample(self.elapsed())
         self._waiting_since, self._is_leader = None, True
 
+    def not_serving(self) -> None:
+        """Count the time since the last sample as an outage, because this leader commits batches but serves nobody."""
+        self._was_reachable = False
+        self._sample(self.elapsed())
+
     def confirmed(self, asked_at: int) -> None:
         """Record that a quorum has confirmed a read that began at the `elapsed` time ``asked_at``.
 

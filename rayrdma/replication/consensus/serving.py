@@ -199,8 +199,11 @@ class Server:
             confirmed = replica.leader is not None and await replica.read()
         elif call.method == FOLLOWER_REPORT:  # `Replica.read` may be waiting for this very report
             confirmed = replica.leader is not None and await replica.leader.read()
-        else:
-            confirmed = (call.stale and replica.state.applied > 0) or await replica.read()
+        elif call.stale and replica.state.applied > 0:
+            confirmed = True
+        else:  # a follower may become the leader during its read
+            confirmed = await replica.read() and not replica.is_opening
+            confirmed = confirmed and (replica.leader is not None or not replica.state.sessions.has_unconfirmed_replay)
         if not confirmed or not (replica.leader or replica.state.sessions.reads_anywhere(call.method)):
             return process.send(client, Redirect(number, process.leader()))
         if replica.state.sessions.memories != memories:

@@ -373,6 +373,11 @@ class Sessions:
         """Whether it `has_diverged`, or has yet to compare its state with a digest that it has applied."""
         return False
 
+    @property
+    def has_unconfirmed_replay(self) -> bool:
+        """Whether a follower's read could show the effect of replayed calls that no digest has covered yet."""
+        return False
+
     def substitute(self, command: Command) -> Command | None:
         """Return a short command to log in place of a large one that would not be executed, or else None.
 

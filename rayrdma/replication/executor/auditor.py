@@ -405,8 +405,10 @@ class Auditor(TryingFollower):
         actor, is_routine = request.actor_id, request.wants == DIGEST
         if is_routine and self.time < self._budget.available_ns:
             return None
-        is_slow = not self._measure_is_cheap(actor) and self.copies_in_background
-        if self._must_postpone_digest(actor, self.time, is_routine):
+        # A fork lets calls continue. None runs during a comparison, and a pool's members would take turns at the fork.
+        may_fork = request.wants != COMPARE or not self.is_below((actor,), COSTLY_CHECK_BYTES)
+        is_slow = may_fork and not self._measure_is_cheap(actor) and self.copies_in_background
+        if may_fork and self._must_postpone_digest(actor, self.time, is_routine):
             return None
         self._unaudited.pop(actor, None)
         # Callers wait for a comparison, so it takes no time to measure the size.

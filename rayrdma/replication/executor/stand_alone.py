@@ -166,6 +166,10 @@ class StandAloneExecutor(Executor):
     def is_user_actor(self, actor: str) -> bool | None:
         return None if actor else not type(self.machine.value).__module__.startswith("rayrdma.")
 
+    @property
+    def has_unconfirmed_replay(self) -> bool:
+        return bool(self.verifier.undigested() and self.is_user_actor(""))
+
     def state_digest(self, actors: Actors, with_primitives: bool) -> int:
         self.machine.forget_calls()
         return self.machine.digest()

@@ -1,0 +1,102 @@
+"""What a replica does between a failover and the verdict of a second replay (rule E9).
+
+`test_execution_rules` runs the scenarios, with and without their mutants.
+"""
+
+import pytest
+
+import rayrdma
+from rayrdma.actors.replicated.replica import clock as simulated
+from rayrdma.testing import SimulatedCluster
+
+pytestmark = pytest.mark.world
+
+
+class Pids:
+    def __init__(self, padding=2 << 20, lists=0):
+        self.padding, self.lists, self.pids = bytes(padding), [[] for _ in range(lists)], []
+
+    def add(self, draws=False):
+        self.pids.append(simulated.os.getpid() if draws else 0)
+
+    @rayrdma.read
+    def get(self):
+        return self.pids
+
+
+def with_undigested_call(cluster, draws=True, **options):
+    """Return an actor whose last call no digest covers. With ``draws``, each replay of it gives another state."""
+    actor = rayrdma.replicated(**options)(Pids).options(name="pids").remote()
+    actor.add()
+    cluster.advance(3)
+    for _ in range(5):
+        actor.add()
+    actor.add(draws)
+    return actor
+
+
+def leader_of(cluster):
+    return next(((process, replica) for process, replica in cluster._replicas if replica.is_leader), None)
+
+
+def fail_over_without_follower(cluster):
+    """Let one follower take over, while the other replicas are paused."""
+    cluster.advance(0.2)
+    kernel, (leader, _) = cluster._world.kernel, leader_of(cluster)
+    successor, follower = [each for each in cluster._replicas if each[0] is not leader]
+    kernel.pause(leader)
+    kernel.pause(follower[0])
+    while not successor[1].is_leader:
+        cluster.advance(0.01)
+    cluster.advance(0.1)
+    assert successor[1].incarnation.replica.leader.opening is not None
+    return successor
+
+
+def read_from_follower(_):
+    """While there is no leader, a caller's read reaches a follower."""
+    with SimulatedCluster(nodes=3, storage=False) as cluster:
+        actor = with_undigested_call(cluster)
+        cluster.advance(0.2)
+        cluster._world.kernel.kill(leader_of(cluster)[0])
+        try:
+            pids = actor.get()
+        except rayrdma.StateDiverged:
+            pids = None
+        assert pids is None
+
+
+def snapshot_before_verdict(_):
+    """A restore could not replay the calls that are in a snapshot."""
+    with SimulatedCluster() as cluster:
+        actor = with_undigested_call(cluster)
+        process, successor = fail_over_without_follower(cluster)
+        cluster._world.kernel.spawn(process, successor.incarnation.journaler.checkpoint, "last snapshot")
+        cluster.advance(3)  # the actor is idle, so a snapshot is due
+        cluster._world.lose_power()
+        cluster.restart()
+        try:
+            outcome = actor.get()
+        except rayrdma.RayrdmaError as error:
+            outcome = error
+        assert "two replays" in str(outcome)
+
+
+def wait_for_verdict(_):
+    """Nobody can renew a lease meanwhile, so the wait must be an outage."""
+    with SimulatedCluster() as cluster:
+        with_undigested_call(cluster, draws=False)
+        state = fail_over_without_follower(cluster)[1].incarnation.replica.state
+        cluster.advance(3)
+        assert state.clock._outage > 2.9e9
+
+
+def test_the_small_members_of_a_pool_are_compared_together():
+    with SimulatedCluster(storage=False) as cluster:
+        members = [rayrdma.replicated(pool="pool")(Pids).remote(0, lists=5000) for _ in range(10)]
+        for member in members * 3:
+            member.add()
+        began = cluster.now
+        cluster._world.kernel.kill(leader_of(cluster)[0])
+        members[0].get()
+        assert cluster.now - began < 0.2
