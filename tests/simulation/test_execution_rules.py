@@ -34,7 +34,12 @@ from tests.mutation import rejecting_missing_names
 from tests.simulation.actors import SOURCES
 from tests.simulation.generated import FAILURES, LARGE_PADDING_BYTES, Method, Program, check, past_its_trials
 from tests.simulation.mutants.mutant import ROOT, Mutant
-from tests.simulation.test_second_replay import read_from_follower, snapshot_before_verdict, wait_for_verdict
+from tests.simulation.test_second_replay import (
+    failover_during_move,
+    read_from_follower,
+    snapshot_before_verdict,
+    wait_for_verdict,
+)
 
 PATCHES = read_patches(Path(__file__).with_name("execution_rules.diff"))
 pytestmark = pytest.mark.world
@@ -348,6 +353,7 @@ SCENARIOS = {
         read_from_follower,
         snapshot_before_verdict,
         wait_for_verdict,
+        failover_during_move,
     )
 } | {
     "repair": program((PID, True), "settle", "kill"),

@@ -3,6 +3,9 @@
 `test_execution_rules` runs the scenarios, with and without their mutants.
 """
 
+import contextlib
+import time
+
 import pytest
 
 import rayrdma
@@ -24,9 +27,9 @@ class Pids:
         return self.pids
 
 
-def with_undigested_call(cluster, draws=True, **options):
+def with_undigested_call(cluster, draws=True, padding=2 << 20, **options):
     """Return an actor whose last call no digest covers. With ``draws``, each replay of it gives another state."""
-    actor = rayrdma.replicated(**options)(Pids).options(name="pids").remote()
+    actor = rayrdma.replicated(**options)(Pids).options(name="pids").remote(padding)
     actor.add()
     cluster.advance(3)
     for _ in range(5):
@@ -89,6 +92,38 @@ def wait_for_verdict(_):
         state = fail_over_without_follower(cluster)[1].incarnation.replica.state
         cluster.advance(3)
         assert state.clock._outage > 2.9e9
+
+
+def failover_during_move(_):
+    """The leader is lost after it has frozen a member, and before it has handed over that member's state."""
+    for draws in True, False:
+        with SimulatedCluster(storage=False) as cluster:
+            actor = with_undigested_call(cluster, draws, 100_000, pool="pool")
+            pids = actor.get()
+            move_and_kill_leader(cluster, actor)
+            if draws:
+                try:
+                    assert actor.get() == pids
+                except rayrdma.StateDiverged:
+                    rayrdma.accept_state(actor)
+            assert len(actor.join().get()) == len(pids)
+
+
+def move_and_kill_leader(cluster, actor):
+    process, leader = leader_of(cluster)
+    incarnation = leader.incarnation
+
+    def move():
+        with contextlib.suppress(rayrdma.StateDiverged):
+            actor.join()
+
+    def kill():
+        records = incarnation.machine.records.values()
+        while not any(each.leaves for each in records) or incarnation.replica.state.uncommitted:
+            time.sleep(1e-5)
+        cluster._world.kernel.kill(process)
+
+    cluster.run(move, kill)
 
 
 def test_the_small_members_of_a_pool_are_compared_together():

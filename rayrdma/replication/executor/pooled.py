@@ -250,15 +250,21 @@ class PoolExecutor(Executor):
         pool = self._pool
         total = 0
         for record in self._records(actors):
-            if record.leaves or (not self._execution.is_replay and record.origin in pool.markers.suspects):
+            if not self._execution.is_replay and self._skips_digest(record):
                 return 0
             if with_primitives or not pool.classes[record.key].ready_made:
-                member = pool.load_member(record.origin)
-                assert member is not None
+                member = pool.load_member(record.origin) or pool.load_frozen(record)
                 self.exempt_from_rollbacks((record.origin,))
                 digest = self._inspect(member, member.digest)
                 total = digest if len(actors) == 1 else (31 * total + digest) % (1 << 64)
         return total
+
+    def _skips_digest(self, record: MemberRecord) -> bool:
+        """Return whether a leader logs no digest of a member, which no follower then computes either."""
+        if record.origin in self._pool.markers.suspects:  # its code must not run here
+            return True
+        # A move takes the leader's copy, which needs no comparison unless it comes from a replay (E9).
+        return bool(record.leaves and (record.deferred or record.origin not in self.verifier.undigested()))
 
     def _inspect(self, member: Member, function: Callable[[], int]) -> int:
         """Call a function that may run a member's pickling code, under the watchdog."""

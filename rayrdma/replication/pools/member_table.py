@@ -304,6 +304,14 @@ class MemberTable(MemberGroup):
         self._maintenance_queue[actor_id] = None
         return member
 
+    def load_frozen(self, record: MemberRecord) -> Member:
+        """Return a copy of a member that is being moved out, and has no deferred commands."""
+        self.markers.start_call(record.origin, "the loading of its state", LOAD_MEMBER_TIMEOUT_S)
+        try:
+            return Member(self, record, self.classes[record.key], Outbox(record.mail))
+        finally:
+            self.markers.end_call()
+
     def accept_replay(self, record: MemberRecord) -> None:
         """Discard the stored outcomes of a member's deferred commands, so that any replay of them is accepted."""
         record.outcomes = b""
