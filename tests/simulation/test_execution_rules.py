@@ -38,6 +38,7 @@ from tests.simulation.test_second_replay import (
     failover_during_move,
     read_from_follower,
     snapshot_before_verdict,
+    stored_by_follower,
     wait_for_verdict,
 )
 
@@ -352,6 +353,7 @@ SCENARIOS = {
         outside_change,
         read_from_follower,
         snapshot_before_verdict,
+        stored_by_follower,
         wait_for_verdict,
         failover_during_move,
     )
@@ -399,7 +401,8 @@ def install(mutant, monkeypatch):
             codes += (each for each in code.co_consts if isinstance(each, CodeType))
         for name, _ in functions_in(text).items() - functions_in((ROOT / path).read_text("utf-8")).items():
             code = next(each for each in codes if each.co_qualname == name)
-            monkeypatch.setattr(inspect.unwrap(operator.attrgetter(name)(module)), "__code__", code)
+            member = operator.attrgetter(name)(module)
+            monkeypatch.setattr(inspect.unwrap(getattr(member, "fget", member)), "__code__", code)
 
 
 @pytest.mark.sampled

@@ -19,7 +19,7 @@ class Pids:
     def __init__(self, padding=2 << 20, lists=0):
         self.padding, self.lists, self.pids = bytes(padding), [[] for _ in range(lists)], []
 
-    def add(self, draws=False):
+    def add(self, draws=False, ballast=b""):
         self.pids.append(simulated.os.getpid() if draws else 0)
 
     @rayrdma.read
@@ -83,6 +83,20 @@ def snapshot_before_verdict(_):
         except rayrdma.RayrdmaError as error:
             outcome = error
         assert "two replays" in str(outcome)
+
+
+def stored_by_follower(_):
+    """Large arguments make a snapshot due before the next digest."""
+    with SimulatedCluster() as cluster:
+        actor = with_undigested_call(cluster)
+        for _ in range(100):
+            actor.add(ballast=bytes(30_000))
+            cluster.advance(0.02)
+        acknowledged = actor.get()
+        cluster._world.lose_power()
+        cluster.restart()
+        with contextlib.suppress(rayrdma.EnvironmentProblem):
+            assert actor.get() == acknowledged
 
 
 def wait_for_verdict(_):

@@ -2,8 +2,8 @@
 
 A snapshot limits how many calls a restore has to replay. A snapshot is stored:
 
-* when the batches since the last snapshot are as large as its cost. A follower does this if possible, so that calls do
-  not wait;
+* when the batches since the last snapshot are as large as its cost. A follower does this if digests have confirmed
+  its state, so that calls do not wait;
 * when the actor has gone idle or its Ray cluster is about to shut down. The leader does this, so that most restores
   replay nothing.
 

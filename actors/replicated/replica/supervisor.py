@@ -236,19 +236,30 @@ class ReplicaSupervisor:
             storage,
             outbox,
             self._snapshot_for_storage,
-            lambda: log_dir.membership.last_follower() == process,
+            partial(self._stores_snapshots, log_dir, process),
             log_dir.mark_taken_over,
             self.spec.origin,
             lambda: log_dir.has_share,
         )
 
+    def _stores_snapshots(self, log_dir: LogDirectory, process: int) -> bool:
+        # A restore cannot replay the calls inside a snapshot, so only the leader may vouch for undigested ones (E9).
+        if self.incarnation.executor.has_undigested_calls:
+            return self.is_leader
+        return log_dir.membership.last_follower() == process
+
     def _snapshot_for_storage(self) -> tuple[int, bytes] | None:
-        """Return the last applied slot and the serialized state after it, or None if the incarnation has ended."""
+        """Return the last applied slot and the serialized state after it, or None if this replica has none to trust."""
 
         def encode(state: ReplicaState) -> bytes:
             return encode_stored_snapshot(self.spec, state.sessions.snapshot())
 
-        def begin(state: ReplicaState) -> tuple[int, BackgroundCall | bytes]:
+        def is_in_doubt() -> bool:
+            return not self.is_leader and self.incarnation.executor.has_undigested_calls
+
+        def begin(state: ReplicaState) -> tuple[int, BackgroundCall | bytes] | None:
+            if is_in_doubt():
+                return None
             return state.applied, state.sessions.in_background(lambda: encode(state)) or encode(state)
 
         if (begun := self.copy_committed(begin)) is None:
@@ -261,7 +272,7 @@ class ReplicaSupervisor:
                 return None
         if size:
             return slot, call.result()
-        return self.copy_committed(lambda state: (state.applied, encode(state)))
+        return self.copy_committed(lambda state: None if is_in_doubt() else (state.applied, encode(state)))
 
     def copy_committed(self, copy: Callable[[ReplicaState], T]) -> T | None:
         """Return ``copy(state)`` for a state without uncommitted calls, or None if the incarnation has ended.

@@ -192,6 +192,12 @@ class Auditor(TryingFollower):
                 self._deferred_digest = None  # it may cover only some of the calls
         return self._second_replay
 
+    @property
+    def has_undigested_calls(self) -> bool:
+        """Whether the user's code has run since the last digest, as far as this replica knows. Any thread may ask."""
+        has_calls = bool(self._unaudited) if self._host.is_leader() else not self.verifier.is_confirmed
+        return has_calls and self.is_user_actor("") is not False  # a pool has no actor with the empty id
+
     def audits_before_serving(self) -> Sequence[Audit] | None:
         if self.second_replay.is_complete:
             return None

@@ -180,6 +180,11 @@ class Verifier:
         if later := {names: at for names, at in calls.items() if at is None or at > slot}:
             self._undigested[actor] = later
 
+    @property
+    def is_confirmed(self) -> bool:
+        """Whether a digest has matched after each replayed command."""
+        return not (self._undigested or self.differences)
+
     def undigested(self) -> dict[str, tuple[MethodNames, ...]]:
         """Return the commands that each actor without a known difference has replayed since it matched a digest."""
         return {actor: (*calls,) for actor, calls in self._undigested.items() if actor not in self.differences}
