@@ -394,6 +394,8 @@ class SharedState:
                 modules.append(module)
             else:
                 self._watch_import(imported, names)
+        if "environ" in names:  # the one variable of a library's module that programs commonly write
+            self._add("os.environ", *(vars(each.environ)["_data"] for each in modules if each.__name__ == "os"))
         for namespace in function.__globals__, *(vars(each) for each in modules if self._is_own(each.__name__)):
             self._visit_globals(namespace, names)
 

@@ -9,6 +9,7 @@ import io
 import itertools
 import logging
 import marshal
+import os
 import pathlib
 import pickle
 import pprint
@@ -219,6 +220,21 @@ def test_a_late_change_that_is_undone_at_the_next_event_is_refused(name):
 
     with pytest.raises(ProtocolError, match=f"changes the [a-z ]+ {name}"):
         Experiment(Late).run()
+
+
+def test_the_environment_may_be_read_but_not_changed(monkeypatch):
+    class Reads(Base):
+        def act(self, value):
+            self.mode = os.environ.get("SHARED_MODE")
+
+    class Writes(Base):
+        def act(self, value):
+            os.environ["SHARED_MODE"] = str(value)
+
+    monkeypatch.setenv("SHARED_MODE", "unset")
+    assert Experiment(Reads).run().verdict == "decided"
+    with pytest.raises(ProtocolError, match=r"changes os\.environ"):
+        Experiment(Writes).run()
 
 
 def test_a_change_that_is_undone_in_the_first_steps_is_refused():
