@@ -26,6 +26,7 @@ ALLOWED = [
     ("replication/carry_over/migration.py", "asyncio reports a missing event loop as a plain RuntimeError"),
     ("replication/serde/calls.py", "a stored result has only the name of an exception that cannot be pickled"),
     ("replication/serde/plain_errors.py", "each HTTP client has its own class URL, and none is imported here"),
+    ("replication/serde/script_classes.py", "a restore shows the cause of any error, with a remedy of its own"),
     ("replication/state_machine/actor_machine.py", "a class that is pickled by value has no identity across processes"),
     ("transports/local_socket.py", "the text only keeps a warning from being logged twice"),
 ]
