@@ -30,8 +30,6 @@ FORMAT_WITH_FITTING = 8
 """Release 0.6.0. An upgrade matches all Enum members by name, fills in defaults, and frees an idle loop's permit."""
 FORMAT_WITH_READINGS = 8
 """Release 0.6.0. A command's inputs include its readings of ``perf_counter``, ``getpid`` and the environment."""
-FORMAT_WITH_KEPT_SETTINGS = 8
-"""Release 0.6.0. A command raises if its instance cannot keep the seed or the decimal context that it sets."""
 
 KEY_SUFFIX = b"\1"
 """Ends each new key. Release 0.4.0 ignores the number, and would replay a key of 32 bytes under the rules of 0.3.0."""

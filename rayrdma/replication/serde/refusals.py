@@ -9,8 +9,10 @@ from warnings import warn
 
 from rayrdma.model.errors import UsageError
 from rayrdma.process_state import per_process
-from rayrdma.replication.consensus.formats import FORMAT_WITH_KEPT_SETTINGS
 from rayrdma.replication.serde.references import RUNNING_METHOD
+
+FORMAT_WITH_KEPT_SETTINGS = 8
+"""Release 0.6.0. A command raises if its instance cannot keep the seed or the decimal context that it sets."""
 
 
 class CannotKeep(TypeError):
