@@ -23,6 +23,8 @@ ALLOWED = [
     ("actors/ray_support/cluster.py", "Ray reports a node that did not start in time as a plain Exception"),
     ("actors/ray_support/cluster.py", "Ray reports a version mismatch as a plain RuntimeError"),
     ("clusters/files.py", "a hint about networkx's own API is cut from its message"),
+    ("model/shared_state.py", "bytecode has only the names of the containers' classes"),
+    ("model/write_traps.py", "NumPy reports a write to a read-only array as a plain ValueError"),
     ("replication/carry_over/migration.py", "asyncio reports a missing event loop as a plain RuntimeError"),
     ("replication/serde/calls.py", "a stored result has only the name of an exception that cannot be pickled"),
     ("replication/serde/plain_errors.py", "each HTTP client has its own class URL, and none is imported here"),

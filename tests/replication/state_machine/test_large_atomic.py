@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from rayrdma.laboratory.mutants.diff import read_patches
-from rayrdma.replication.consensus.entries import MemorySet
+from rayrdma.replication.consensus.entries import Audit, MemorySet
 from rayrdma.replication.consensus.interface import NO_STATE, Moment
 from rayrdma.replication.executor.auditor import Host
 from rayrdma.replication.executor.deferred_digest import DeferredDigest
@@ -62,7 +62,7 @@ class Replica:
         assert not self.machine.execution.unreproduced
 
     def begin_digest(self):
-        return DeferredDigest(self.executor.digest_in_background("", measures_size=True), "", None)
+        return DeferredDigest(self.executor.digest_in_background("", measures_size=True), Audit(""), 0, None)
 
 
 @pytest.mark.sampled
