@@ -8,6 +8,8 @@ BUSY_FOLLOWER_POLL_S = 0.08
 """The longest interval while the log is changing."""
 MAX_FOLLOWER_POLL_S = 1.0
 """The longest interval otherwise."""
+NEW_LEADER_POLL_S, NEW_LEADER_PERIOD_S = 0.002, 0.25
+"""The interval for this long after a change of leader, whose callers may wait for a follower's verdict (E9)."""
 WORK_PER_POLL_S = 0.002
 """How much CPU time a poll should be worth. A new leader has about that much to catch up on."""
 

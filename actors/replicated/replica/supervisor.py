@@ -44,7 +44,12 @@ from rayrdma.actors.replicated.replica.incarnation import (
 )
 from rayrdma.actors.replicated.replica.journaler import Journaler
 from rayrdma.actors.replicated.replica.machine_factory import build_machine
-from rayrdma.actors.replicated.replica.poll_interval import MIN_FOLLOWER_POLL_S, next_poll_interval
+from rayrdma.actors.replicated.replica.poll_interval import (
+    MIN_FOLLOWER_POLL_S,
+    NEW_LEADER_PERIOD_S,
+    NEW_LEADER_POLL_S,
+    next_poll_interval,
+)
 from rayrdma.actors.replicated.replica.protocol import on_main_thread
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, Storage
 from rayrdma.model.errors import EnvironmentProblem
@@ -124,6 +129,7 @@ class ReplicaSupervisor:
         self.last_error = ""
         self.leader_changes: deque[tuple[float, int]] = deque(maxlen=MAX_LEADER_CHANGES)
         self._yielded_slots: deque[int] = deque(maxlen=MAX_REMEMBERED_YIELDS)
+        self._alert_until = 0.0
         self._checked_methods: set[str] = set()
         self.reports = FollowerReports(self.spec.origin, self._current_report, lambda: self.log_dir, self.stopped)
         # If the class cannot be loaded, raise here, before a process id is claimed. A pool loads no class yet.
@@ -314,6 +320,7 @@ class ReplicaSupervisor:
     def _record_leader_change(self, leader: int, had_leader: bool) -> None:
         if had_leader:  # the first leader that a new incarnation sees is not a change
             self.leader_changes.append((time.time(), leader))
+            self._alert_until = monotonic() + NEW_LEADER_PERIOD_S
         with background_failures.attempt(self.spec.origin, "on_leader_change callback"):
             self._on_leader_change(leader)
 
@@ -369,6 +376,8 @@ class ReplicaSupervisor:
                 sleep_s = next_poll_interval(
                     sleep_s, has_changed=has_changed, work_s=cpu_s - previous_cpu_s, is_awaited=is_awaited
                 )
+                if monotonic() < self._alert_until and not self.is_leader:
+                    sleep_s = NEW_LEADER_POLL_S
                 has_changed = incarnation.wait_for_work(min(idle_s, sleep_s))
                 # The replica has just become active. Its polls were scheduled at the long idle interval, so poll now.
                 if was_idle and not incarnation.omega.idle:

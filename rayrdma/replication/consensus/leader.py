@@ -610,7 +610,7 @@ class Leader:
         published: dict[int, tuple[int, Completion[Outcome]]] = {}
         while True:
             await self._became_idle.next()
-            await process.sleep(IDLE_COMMIT_DELAY_MS)
+            await process.sleep(IDLE_COMMIT_DELAY_MS if self.opening is None else 0)  # callers wait for a follower
             if self.last > self.commit:
                 continue
             for progress in self.progresses:

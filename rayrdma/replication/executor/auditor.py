@@ -40,6 +40,7 @@ from rayrdma.replication.executor.commands import (
     MethodInfo,
     refusal,
 )
+from rayrdma.replication.executor.deferred_digest import DeferredDigest
 from rayrdma.replication.executor.follower import Follower, read_report
 from rayrdma.replication.executor.follower_trials import FailedTrial, FollowerTrials
 from rayrdma.replication.executor.second_replay import SecondReplay
@@ -188,8 +189,8 @@ class Auditor(TryingFollower):
             suspects = {actor: calls for actor, calls in replayed.items() if self.is_user_actor(actor)}
             self.verifier.forget_calls(replayed.keys() - suspects.keys())
             self._second_replay = SecondReplay(suspects, self.current_time_ns(), self._host.has_trying_followers)
-            if suspects:
-                self._deferred_digest = None  # it may cover only some of the calls
+            if suspects or (self._deferred_digest is not None and self._deferred_digest.is_awaited):
+                self._deferred_digest = None  # it may cover only some of the calls, or belong to an earlier term
         return self._second_replay
 
     @property
@@ -202,7 +203,7 @@ class Auditor(TryingFollower):
         if self.second_replay.is_complete:
             return None
         if (deferred := self._deferred_digest) is not None:
-            return [Audit(deferred.actor, DIGEST_RESULT)] if deferred.is_ready else []
+            return [Audit(deferred.actor, DIGEST_RESULT)]
         audits = self.second_replay.take_audits()
         if not audits and self.second_replay.is_overdue(self.current_time_ns()):
             self._host.restart()
@@ -386,23 +387,26 @@ class Auditor(TryingFollower):
         return b""
 
     def _digest_to_compare(self, request: Audit) -> Outcome | None:
-        outcome = self._audit_digest(request)
-        if outcome is not None and (outcome.state or outcome.digest_follows):
-            self.second_replay.on_logged(request.actor_id, self._slot)
-        elif outcome is not None:
-            self.second_replay.give_up(request.actor_id)
-        return outcome
+        """Execute a `COMPARE`. No call runs meanwhile, so a fork would only slow the digest down."""
+        actor = request.actor_id
+        if self._deferred_digest is not None:
+            return None
+        self.second_replay.on_logged(actor, self._slot)
+        if self._was_large(actor) or actor in self._costly:  # the followers compute theirs at the same time
+            self._deferred_digest = DeferredDigest(0, request, self._slot, None)
+            return Outcome(format=DIGEST_FORMAT, digest_follows=True)
+        return self._digest_now(actor)
 
     def _deferred_outcome(self, actor: str) -> Outcome | None:
         deferred = self._deferred_digest
         if deferred is None or not deferred.is_ready:
             return None
         self._deferred_digest = None
+        if deferred.is_awaited:
+            return self._digest_now(actor)
         digest = self._result_of(deferred)
         if not digest:  # the fork has failed, so the audit is due again
             self._unaudited[actor] = COMMANDS_PER_LARGE_AUDIT
-            if deferred.is_awaited:
-                self.second_replay.retry(actor)
             return None
         self._large_budget.charge(self.time, max(FORK_NS, deferred.work_ns))
         return Outcome(state=digest, format=DIGEST_FORMAT, audited_size=deferred.size)
@@ -411,18 +415,19 @@ class Auditor(TryingFollower):
         actor, is_routine = request.actor_id, request.wants == DIGEST
         if is_routine and self.time < self._budget.available_ns:
             return None
-        # A fork lets calls continue. None runs during a comparison, and a pool's members would take turns at the fork.
-        may_fork = request.wants != COMPARE or not self.is_below((actor,), COSTLY_CHECK_BYTES)
-        is_slow = may_fork and not self._measure_is_cheap(actor) and self.copies_in_background
-        if may_fork and self._must_postpone_digest(actor, self.time, is_routine):
+        is_slow = not self._measure_is_cheap(actor) and self.copies_in_background
+        if self._must_postpone_digest(actor, self.time, is_routine):
             return None
-        self._unaudited.pop(actor, None)
-        # Callers wait for a comparison, so it takes no time to measure the size.
-        if is_slow and self._begin_background_digest(request, measures_size=request.wants != COMPARE):
+        if is_slow and self._begin_background_digest(request, measures_size=True):
+            self._unaudited.pop(actor, None)
             return Outcome(format=DIGEST_FORMAT, digest_follows=True)
         with self._budget.spending(self.time):
-            digest = self.digest_or_zero((actor,), True)
-        if not digest:
+            return self._digest_now(actor)
+
+    def _digest_now(self, actor: str) -> Outcome:
+        self._unaudited.pop(actor, None)
+        if not (digest := self.digest_or_zero((actor,), True)):
+            self.second_replay.give_up(actor)
             self.check_copyable(actor)
         return Outcome(state=digest, format=DIGEST_FORMAT)
 

@@ -341,7 +341,7 @@ class Follower(Sessions, ABC):
     def _begin_digest(self, audit: Audit) -> None:
         actor = audit.actor_id
         self.verifier.begin_digest(actor, self._slot)
-        if not self._begin_background_digest(audit, measures_size=False):
+        if audit.wants == COMPARE or not self._begin_background_digest(audit, measures_size=False):
             with old_array_digests() if self.format < FORMAT_WITH_CALLS else nullcontext():
                 own = self.digest_or_zero((actor,), True)
             self._deferred_digest = DeferredDigest(own, audit, self._slot, self.verifier.differences.get(actor))
@@ -356,7 +356,7 @@ class Follower(Sessions, ABC):
         if comparison.expected.audited_size:
             self.adopt_size(own.size_mark, comparison.expected.audited_size)
         # With a difference that only this digest can clear, this replica could not lead anyway.
-        self._compare_deferred_digest(waits=own.difference is not None or own.is_awaited)
+        self._compare_deferred_digest(waits=own.difference is not None)
 
     def _compare_deferred_digest(self, waits: bool = False) -> None:
         """Finish the pending comparison, if this replica's digest is ready or it ``waits`` for that."""

@@ -62,14 +62,9 @@ class SecondReplay:
         self._unlogged.pop(actor, None)
         self._logged[actor] = slot
 
-    def retry(self, actor: str) -> None:
-        """Record that the digest which an audit has started in the background has failed."""
-        if self._logged.pop(actor, 0):  # otherwise an earlier term has started it
-            self._unlogged[actor] = None
-
     def give_up(self, actor: str) -> None:
         """Record that an actor has no digest, because its state cannot be pickled."""
-        del self._unlogged[actor]
+        self._logged.pop(actor, None)
 
     def on_report(self, verdicts: Mapping[str, Compared]) -> list[str]:
         """Record a follower's verdicts, and return the actors on which it agrees."""
