@@ -72,6 +72,8 @@ class Tally:
         skipped: the Byzantine behaviours that do not fit the protocol, each with the reason.
         unchecked: the checks that the verdict depends on and that could not run, each with a seed and the reason.
         struck: the kinds of faults that affected a run, and each Byzantine behaviour as ``byzantine:NAME``.
+        seconds: the time that the runs took.
+        setup_seconds: the time before the first run, which grows with the tables that the protocol can read.
     """
 
     schedules: int = 0
@@ -85,6 +87,8 @@ class Tally:
     endless: tuple[int, int] | None = None
     unchecked: dict[str, str] = field(default_factory=dict)
     struck: set[str] = field(default_factory=set)
+    seconds: float = field(default=0.0, compare=False)
+    setup_seconds: float = field(default=0.0, compare=False)
 
     def __iadd__(self, other: Tally) -> Tally:
         self.schedules += other.schedules
@@ -98,6 +102,8 @@ class Tally:
         self.unchecked = other.unchecked | self.unchecked
         self.struck |= other.struck
         self.endless = self.endless or other.endless
+        self.seconds += other.seconds
+        self.setup_seconds += other.setup_seconds
         return self
 
 
@@ -109,6 +115,7 @@ def hunt(
     shape: Shape | None = None,
     *,
     until: float = float("inf"),
+    seconds: float = float("inf"),
     enough: int = 1,
     only: Container[str] | None = None,
     events: int | None = None,
@@ -118,6 +125,7 @@ def hunt(
 
     Args:
         until: the deadline, as a `time.monotonic` value.
+        seconds: the time limit, counted from the first run.
         enough: the number of findings at which to stop.
         only: the names of the checks whose violations count as findings. None means all checks.
         events: the maximum number of events in a run. None keeps the limit that `draw` sets.
@@ -128,9 +136,11 @@ def hunt(
             detect that.
         NotGivingWay: a protocol step never yielded.
     """
-    tally = Tally()
+    tally, called = Tally(), time.monotonic()
     ends_at_decisions = protocol.byzantine and protocol.decides and not protocol.recovers
     with shared_state_of(protocol).guard(), Watchdog():  # one of each for all runs is cheaper than one for each run
+        began = time.monotonic()
+        until = min(until, began + seconds)
         for seed in seeds:
             drawn = draw(protocol, seed, strategy, kinds, shape, events)
             short = ends_at_decisions and seed % FULL_RUN_CYCLE_SEEDS >= FULL_RUNS_PER_CYCLE
@@ -172,6 +182,7 @@ def hunt(
                     break
             if time.monotonic() > until:
                 break
+        tally.seconds, tally.setup_seconds = time.monotonic() - began, began - called
     return tally
 
 

@@ -16,6 +16,7 @@ from rayrdma.clusters.capacity import processors
 from rayrdma.laboratory.simulator.determinism import TraceLines, check_deterministic
 from rayrdma.model.errors import NotGivingWay, UsageError
 from rayrdma.model.protocol import Protocol
+from rayrdma.model.shared_state import shared_state_of
 
 from .draw import EXPLORED_FAULT_KINDS, STRATEGIES, Shape, draw, shapes_of
 from .hunt import Finding, Tally, hunt
@@ -24,6 +25,8 @@ from .workers import Workers, local_workers
 
 CHUNK_DURATION_S = 0.5
 """The time in seconds that a worker searches before it reports its results."""
+MIN_CHUNK_TO_SETUP_RATIO = 5
+"""A chunk lasts at least this many times as long as the previous one's setup, which is slow with a large table."""
 UNLIMITED = 2**62
 SHORTER_SEARCH_SCHEDULES, MAX_SHORTER_FINDINGS = 1_000, 3
 """Limits of the search for a shorter failure: the schedules to try for each system size, and how many of the shortest
@@ -62,6 +65,29 @@ class Budget:
         if not budget.seconds > 0 or not budget.schedules > 0:  # written this way to reject NaN too
             raise invalid
         return budget
+
+
+@dataclass(frozen=True)
+class _Share:
+    """The seeds and the search time that one worker has left. Start-up and setup do not count as search time."""
+
+    seeds: range
+    seconds: float
+    setup_seconds: float = 0.0
+    last_report: float | None = None
+
+    @property
+    def chunk_seconds(self) -> float:
+        """The time limit of the next chunk."""
+        return min(self.seconds, max(CHUNK_DURATION_S, MIN_CHUNK_TO_SETUP_RATIO * self.setup_seconds))
+
+    def after(self, chunk: Tally) -> _Share | None:
+        """Return what is left after a chunk, or None if the share is spent."""
+        now = time.monotonic()
+        # After start-up, waiting for a core counts too. Otherwise more jobs than cores would multiply the budget.
+        spent = chunk.seconds if self.last_report is None else now - self.last_report - chunk.setup_seconds
+        rest = _Share(self.seeds[chunk.schedules :], self.seconds - spent, chunk.setup_seconds, now)
+        return rest if rest.seeds and rest.seconds > 0 else None
 
 
 def check_jobs(jobs: int | None) -> None:
@@ -112,37 +138,38 @@ class Search:
             EnvironmentProblem: a worker died.
         """
         began = time.monotonic()
-        seeds, end = range(self.seed, self.seed + budget.schedules), began + budget.seconds
+        seeds = range(self.seed, self.seed + budget.schedules)
         total = Tally()
         first = self.first_seed_lines()
         check_deterministic(self.protocol, self.seed, first, self.first_seed_lines())
-        for tally in self._tallies(seeds, end, workers, first):
+        for tally in self._tallies(seeds, budget.seconds, workers, first):
             total += tally
             progress(total, time.monotonic() - began)
-            if time.monotonic() > end or len(total.findings) >= self.enough:
+            if len(total.findings) >= self.enough:
                 break
         return total
 
-    def _tallies(self, seeds: range, end: float, workers: Workers | None, first: TraceLines) -> Iterator[Tally]:
+    def _tallies(self, seeds: range, seconds: float, workers: Workers | None, first: TraceLines) -> Iterator[Tally]:
         jobs = self.jobs or processors()
         if workers is not None:
-            yield from self._search_in_workers(seeds, end, workers, first)
+            yield from self._search_in_workers(seeds, seconds, workers, first)
         elif jobs == 1:
-            yield from self._search_in_process(seeds, end)
+            yield from self._search_in_process(seeds, seconds)
         else:
             with local_workers(jobs) as own:
-                yield from self._search_in_workers(seeds, end, own, first)
+                yield from self._search_in_workers(seeds, seconds, own, first)
 
-    def _search_in_process(self, seeds: range, end: float) -> Iterator[Tally]:
+    def _search_in_process(self, seeds: range, seconds: float) -> Iterator[Tally]:
         """Search in this process, and yield the tally of each chunk of seeds."""
         endless = None
-        while seeds:
-            tally = self._hunt(seeds, end, endless is None)
+        share: _Share | None = _Share(seeds, seconds)
+        while share:
+            tally = self._hunt(share.seeds, share.chunk_seconds, endless is None)
             endless = endless or tally.endless
             yield tally
-            seeds = seeds[tally.schedules :]
+            share = share.after(tally)
 
-    def _search_in_workers(self, seeds: range, end: float, workers: Workers, first: TraceLines) -> Iterator[Tally]:
+    def _search_in_workers(self, seeds: range, seconds: float, workers: Workers, first: TraceLines) -> Iterator[Tally]:
         """Split the seeds among the workers, and yield the tally of each chunk as it completes.
 
         The first seed is also run in a worker and compared with ``first``, this process's run of it. A worker iterates
@@ -153,35 +180,34 @@ class Search:
         settings = {name: value for name, value in vars(self).items() if name != "protocol"}
         endless = None
 
-        def begin(part: range) -> Future[Tally]:
-            seconds = max(0.0, end - time.monotonic())
-            return workers.begin(_chunk, self.protocol, settings, part, seconds, endless is None)
+        def begin(share: _Share) -> Future[Tally]:
+            return workers.begin(_chunk, self.protocol, settings, share.seeds, share.chunk_seconds, endless is None)
 
         worker_run = workers.begin(_first_seed_lines_in_worker, self.protocol, settings)
-        in_flight = {begin(part): part for job in range(workers.count) if (part := seeds[job :: workers.count])}
+        shares = [_Share(seeds[job :: workers.count], seconds) for job in range(workers.count)]
+        in_flight = {begin(share): share for share in shares if share.seeds}
         check_deterministic(self.protocol, self.seed, first, workers.result(worker_run))
         while in_flight:
             done, _ = wait(in_flight, return_when=FIRST_COMPLETED)
             for future in done:
-                part, tally = in_flight.pop(future), workers.result(future)
+                share, tally = in_flight.pop(future), workers.result(future)
                 endless = endless or tally.endless
                 yield tally
-                if rest := part[tally.schedules :]:
+                if rest := share.after(tally):
                     in_flight[begin(rest)] = rest
 
     def first_seed_lines(self) -> TraceLines:
         """Run the first seed, and return its lines for the determinism check."""
         return draw(self.protocol, self.seed, self.strategy, self.kinds, self.shape).run().lines()
 
-    def _hunt(self, seeds: range, end: float, seeks_endless: bool) -> Tally:
-        deadline = min(end, time.monotonic() + CHUNK_DURATION_S)
+    def _hunt(self, seeds: range, seconds: float, seeks_endless: bool) -> Tally:
         return hunt(
             self.protocol,
             seeds,
             self.strategy,
             self.kinds,
             self.shape,
-            until=deadline,
+            seconds=seconds,
             enough=self.enough,
             seeks_endless=seeks_endless,
         )
@@ -194,6 +220,10 @@ class Search:
         Args:
             seconds: the time limit. Half of it goes to the search for new findings.
         """
+        with shared_state_of(self.protocol).guard():  # otherwise each attempt would pay for a large table
+            return self._smallest(finding, seconds)
+
+    def _smallest(self, finding: Finding, seconds: float) -> Finding:
         began = time.monotonic()
         found, shapes = [end_early(finding)], [self.shape] if self.shape else shapes_of(self.protocol)
         for number, shape in enumerate(shapes, 1):
@@ -251,7 +281,7 @@ def _chunk(
     protocol: type[Protocol], settings: dict[str, Any], seeds: range, seconds: float, seeks_endless: bool
 ) -> Tally:
     """Search ``seeds`` for up to ``seconds``, and return the tally. Runs in a worker process."""
-    return Search(protocol, **settings)._hunt(seeds, time.monotonic() + seconds, seeks_endless)
+    return Search(protocol, **settings)._hunt(seeds, seconds, seeks_endless)
 
 
 def _first_seed_lines_in_worker(protocol: type[Protocol], settings: dict[str, Any]) -> TraceLines:

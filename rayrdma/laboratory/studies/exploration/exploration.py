@@ -51,6 +51,8 @@ if TYPE_CHECKING:
 
 PLAY_FILE = "play.txt"
 """The name of the file, in a run folder, that holds the failing schedule as editable text."""
+MIN_TIMED_SCHEDULES = 20
+"""The number of schedules below which a search that ran out of time has no verdict."""
 SHRINK_TIMEOUT_S = 30.0
 """The total time limit for shrinking the failing schedules that a search found."""
 
@@ -230,7 +232,7 @@ def explore(
         seconds=seconds,
         violations=len(tally.findings),
         skipped=[*sorted(tally.skipped.values()), *_unrequired_termination(checked, tally)],
-        untested=[] if tally.findings else _untested(checked, faults, shape, tally),
+        untested=[] if tally.findings else [*_too_few(limits, tally), *_untested(checked, faults, shape, tally)],
         goals={goal: tally.goals[goal] for goal in goals_of(checked)},
         hint=None if tally.findings else _hint(checked, strategy),
         found=[
@@ -239,6 +241,13 @@ def explore(
         ]
         or _unreplayable(tally),
     )
+
+
+def _too_few(budget: Budget, tally: Tally) -> list[str]:
+    # A user who gives a number of schedules has asked for that few.
+    if tally.schedules >= min(budget.schedules, MIN_TIMED_SCHEDULES):
+        return []
+    return [f"the time ran out after {tally.schedules} of at least {MIN_TIMED_SCHEDULES} schedules; raise --budget"]
 
 
 def _untested(protocol: type[Protocol], kinds: Sequence[str], shape: Shape | None, tally: Tally) -> list[str]:
