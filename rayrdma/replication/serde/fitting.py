@@ -20,6 +20,7 @@ from rayrdma.replication.serde.declared import (
     has_class_default,
     values_of,
 )
+from rayrdma.replication.serde.factories import has_varying_default
 from rayrdma.replication.serde.paths import attributes_of
 from rayrdma.replication.serde.records import keeps_order, record_reducer
 from rayrdma.replication.serde.script_classes import positional_fields
@@ -124,7 +125,7 @@ def _missing(part: Any, change: _Change) -> list[str]:
 
 
 def _misfit_of(part: Any, change: _Change) -> str:
-    cls = type(part)
+    cls: type = type(part)
     kind = cls.__name__
     if change.moves_fields:
         return f"{kind} is pickled without the names of its fields; keep its fields in their places"
@@ -146,6 +147,11 @@ def _misfit_of(part: Any, change: _Change) -> str:
             return (
                 f"{kind}.{name} is new, and existing instances would lack it; give it a constant or an empty container "
                 f"as its default, or set it in migrate or in {kind}.__setstate__"
+            )
+        if has_varying_default(cls, name):
+            return (
+                f"{kind}.{name} is new, and its default_factory is not repeatable; give it a constant default, or set "
+                f"it in migrate or in {kind}.__setstate__"
             )
     # A default would hide that an attribute has been renamed. Loading has already dropped the value of a removed slot.
     present = values_of(part)

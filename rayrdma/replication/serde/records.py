@@ -39,6 +39,7 @@ from rayrdma.replication.serde.declared import (
 )
 from rayrdma.replication.serde.digest import HEAP_TYPE_FLAG, PICKLE_HOOKS, cached_property_names, digest
 from rayrdma.replication.serde.enum_members import replays_a_release
+from rayrdma.replication.serde.factories import check_repeatable
 from rayrdma.replication.serde.references import IS_NEW_CALL, RECEIVER, RUNNING_METHOD
 from rayrdma.replication.serde.registered import has_serializer
 from rayrdma.replication.serde.script_classes import UPDATE_RECEIVER, Misfit, positional_fields
@@ -164,6 +165,9 @@ def new_record(cls: Any, names: Names, *values: Any) -> Any:
     if issubclass(cls, tuple) and getattr(cls, "_fields", names) == names:
         return cls.__new__(cls, *values)
     named = _by_current_names(cls, names, values)
+    for name in _positions(cls):
+        if name not in named:
+            check_repeatable(cls, name)
     if has_post_init(cls):
         return new_struct(cls, named)
     try:
@@ -191,6 +195,7 @@ def _fill_slots(part: Any, present: Collection[str]) -> None:
     cls: type = type(part)
     for name, attribute in _expected_fields(cls).items():
         if name not in present and attribute.default is not None and attribute.is_certain:
+            check_repeatable(cls, name)
             assign(part, name, attribute.default())
 
 
@@ -342,6 +347,7 @@ def fill_fields(parts: Iterable[Any]) -> None:
             elif unknown := [each for each in present if not (hasattr(cls, each) or each in declared_attributes(cls))]:
                 reason = f"which may be another name for its {unknown[0]}"
             else:
+                check_repeatable(cls, name)
                 assign(part, name, attribute.default())
                 continue
             raise _lacks(cls, name, reason)
