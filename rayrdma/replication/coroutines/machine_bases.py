@@ -37,13 +37,13 @@ from rayrdma.replication.coroutines.image import (
 )
 from rayrdma.replication.coroutines.machine_commands import CommandLayer
 from rayrdma.replication.coroutines.tail import Tail
-from rayrdma.replication.coroutines.validation import can_restart, still_differs, validate
+from rayrdma.replication.coroutines.validation import can_restart, lost_argument, still_differs, validate
 from rayrdma.replication.serde.awaitables import loading_into
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.load_check import checked_pickle
 from rayrdma.replication.serde.refusals import collecting_losses, report_loss
 from rayrdma.replication.serde.state import portable_pieces
-from rayrdma.replication.serde.values import check_copyable, load_snapshot
+from rayrdma.replication.serde.values import are_acceptable, check_copyable, load_snapshot
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.background_copy import (
     MIN_BACKGROUND_BYTES,
@@ -185,6 +185,13 @@ class BaseLayer(CommandLayer):
             checked_pickle(self.value, self.pickled_state, load_aside)
         for kind, message in losses.items():
             report_loss(kind, message)
+        if isinstance(found, Image) and not are_acceptable(losses):
+            # Such a task blocks a base like one whose arguments cannot be pickled, so the tail keeps the part.
+            assert self.scheduler is not None
+            roots = [family[0] for family in self.scheduler.roots().values()]
+            if obstacles := {root: loss for root in roots if (loss := lost_argument(self.value, [root]))}:
+                self.obstacles = obstacles
+                return [*obstacles]
         return found
 
     def _search_base(self, may_use_frames: bool) -> Image | list[Task]:

@@ -39,6 +39,7 @@ from rayrdma.replication.coroutines.resumption import OldChanges, check_same_cha
 from rayrdma.replication.coroutines.rounds import permit_of_round
 from rayrdma.replication.coroutines.scheduler import Scheduler, new_loop
 from rayrdma.replication.coroutines.upgrade import CannotRunAgain, CarryOver, Conversion
+from rayrdma.replication.coroutines.validation import lost_argument
 from rayrdma.replication.serde.awaitables import WithTasks
 from rayrdma.replication.serde.calls import error_in
 from rayrdma.replication.serde.collector import without_collections
@@ -66,6 +67,10 @@ class UpgradeLayer(BaseLayer):
     def try_upgrade(self, arguments: bytes, moment: Moment) -> int | bytes:
         if (scheduler := self.scheduler) is None:
             return super().try_upgrade(arguments, moment)
+        if loss := lost_argument(self.value, (family[0] for family in scheduler.roots().values())):
+            return pack_refusal(
+                UsageError(f"nothing was upgraded, because a background task must finish or be cancelled first: {loss}")
+            )
         (version,), options = load(arguments)
         if options and scheduler.loop.tasks:
             # Each copy creates dozens of objects per coroutine, which would trigger several full collections.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, NamedTuple, TypeAlias
 
@@ -11,12 +11,13 @@ from msgspec.structs import replace
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.coroutines.comparison import Fingerprint, fingerprint
 from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.coroutines.event_loop.origins import Origin
+from rayrdma.replication.coroutines.event_loop.origins import Origin, TheActor
 from rayrdma.replication.coroutines.event_loop.tasks import Task
 from rayrdma.replication.coroutines.image import Image, parked, with_origins
 from rayrdma.replication.coroutines.scheduler import Scheduler
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.state import portable_pieces
+from rayrdma.replication.serde.values import find_lost_part
 
 MAX_SUSPECTED_METHODS = 8
 """Up to this many methods are run again one by one, to find the one whose waiting changes the state."""
@@ -88,4 +89,10 @@ def can_restart(value: Any, task: Task) -> bool:
         portable_pieces(with_origins(value, [task])(None))
     except Exception:
         return False
-    return True
+    return not lost_argument(value, [task])
+
+
+def lost_argument(value: Any, tasks: Iterable[Task]) -> str:
+    """Return what a copy of the arguments of background tasks would lack, with the remedy; empty if it is complete."""
+    origins = [task.origin.substituted(value, TheActor) for task in tasks if isinstance(task.origin, Origin)]
+    return find_lost_part(origins) if origins else ""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import copyreg
 import pickle
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import _lru_cache_wrapper, cached_property, lru_cache
 from inspect import unwrap
@@ -178,17 +178,34 @@ def refusing_losses(value: Any) -> Iterator[None]:
     """
     with collecting_losses() as losses:
         yield
-    # A fault that each copy has too, such as a __del__, may be in a stored state, which must remain usable.
-    if not (losses.keys() <= _lasting_losses or is_tolerated()):
-        with collecting_losses(), suppress(Exception), loading_into(ReplicatedLoop()):
-            copy = _copy_of(value)
-            with collecting_losses() as lasting:
-                _copy_of(copy)
-            _lasting_losses.update(lasting)
-        for kind in (kind for kind in losses if kind not in _lasting_losses):
-            raise UsageError(losses[kind])
+    if refused := _first_refused(value, losses):
+        raise UsageError(refused)
     for kind, message in losses.items():
         report_loss(kind, message)
+
+
+def are_acceptable(losses: Collection[str]) -> bool:
+    """Return whether these kinds of loss are known to need only a warning."""
+    # A fault that each copy has too, such as a __del__, may be in a stored state, which must remain usable.
+    return _lasting_losses.issuperset(losses) or is_tolerated()
+
+
+def find_lost_part(value: Any) -> str:
+    """Return the message with which `refusing_losses` refuses a copy of ``value``; empty if it does not."""
+    with collecting_losses() as losses, suppress(Exception), loading_into(ReplicatedLoop()):
+        _copy_of(value)
+    return _first_refused(value, losses)
+
+
+def _first_refused(value: Any, losses: dict[str, str]) -> str:
+    if are_acceptable(losses):
+        return ""
+    with collecting_losses(), suppress(Exception), loading_into(ReplicatedLoop()):
+        copy = _copy_of(value)
+        with collecting_losses() as lasting:
+            _copy_of(copy)
+        _lasting_losses.update(lasting)
+    return next((message for kind, message in losses.items() if kind not in _lasting_losses), "")
 
 
 def _copy_of(value: Any, is_strict: bool = False) -> Any:

@@ -405,6 +405,49 @@ def test_no_snapshot_of_a_state_with_tasks_drops_anything(fault, kept):
         assert keeper.finish() == ["first"]
 
 
+class Sender:
+    def __init__(self):
+        self.release, self.calls = asyncio.Event(), 0
+
+    async def act(self, fault=""):
+        self.calls += 1
+        if fault:
+            keeper = Keeper()
+            keeper.act(fault)
+            self.task = asyncio.create_task(self.wait(keeper))
+
+    async def wait(self, keeper):
+        await self.release.wait()
+        return keeper.look()
+
+    async def finish(self):
+        self.release.set()
+        return await self.task
+
+
+class NewSender(Sender):
+    pass
+
+
+@pytest.mark.filterwarnings("ignore:.*is not copied faithfully")
+@pytest.mark.parametrize(
+    ("fault", "kept"), [("reduce", (1, 1, None)), ("finalize", (1, 0, True)), ("del", (1, 0, None))]
+)
+def test_no_snapshot_drops_a_part_of_a_tasks_arguments(fault, kept):
+    with SimulatedCluster() as cluster:
+        sender = rayrdma.replicated(Sender).options(name="sender").remote()
+        for each in [""] * 5 + [fault]:
+            sender.act(each)
+        for _ in range(2):
+            cluster.advance(600)
+            cluster.restart()
+            sender.act()
+        if fault != "del":  # each copy has that one too
+            with pytest.raises(rayrdma.UsageError, match=f"nothing was upgraded.*{FAULTS[fault]}"):
+                sender.upgrade(rayrdma.replicated(NewSender))
+        assert sender.finish() == kept
+
+
 class Slotted:
     __slots__ = ()
 
