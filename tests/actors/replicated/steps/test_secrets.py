@@ -234,3 +234,9 @@ def test_the_data_in_a_variable_or_a_client_reaches_the_method(name, value, monk
 def test_a_hexadecimal_credential_is_masked(name, value, monkeypatch):
     monkeypatch.setenv(name, value)
     assert value.encode() not in pack_error("charge", Declined(f"rejected {value}"))
+
+
+@pytest.mark.parametrize("token", [UUID.replace("7a4d", "face"), UUID.replace("9c55", "abcd"), f"shop-live-{RANDOM}"])
+def test_a_bearer_token_with_a_group_of_letters_is_masked(token, monkeypatch):
+    monkeypatch.delenv("PYTEST_CURRENT_TEST")  # it contains the token
+    assert token[-12:].encode() not in pack_error("charge", Declined(f"rejected Bearer {token}"))
