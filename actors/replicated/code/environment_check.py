@@ -20,6 +20,7 @@ from types import FrameType, FunctionType, ModuleType
 from typing import Any
 
 from rayrdma.actors.replicated.code.packages import is_installed, package_of
+from rayrdma.actors.replicated.determinism.callers import CONSTRUCTOR_MODULE
 from rayrdma.actors.replicated.determinism.patches import Patch, PatchGroup, replace_attribute
 from rayrdma.model.errors import UsageError
 
@@ -82,7 +83,7 @@ def refusing_local_dependence(cls: type) -> Iterator[None]:
 
 def _callers(frame: FrameType | None) -> Iterator[FrameType]:
     """Yield a frame and its callers, up to the constructor."""
-    while frame is not None and frame.f_globals.get("__name__") != f"{__package__}.constructor":
+    while frame is not None and frame.f_globals.get("__name__") != CONSTRUCTOR_MODULE:
         yield frame
         frame = frame.f_back
 

@@ -10,10 +10,11 @@ from collections.abc import Iterator
 from sys import _getframe
 from types import FrameType
 
+CONSTRUCTOR_MODULE = "rayrdma.actors.replicated.construction.constructor"
 _RUNNERS = (
     *(f"rayrdma.replication.{package}." for package in ("state_machine", "coroutines")),
     "rayrdma.replication.event_loop.",  # the frames that 1556f0b7 has stored keep this name in their globals
-    "rayrdma.actors.replicated.construction.constructor",
+    CONSTRUCTOR_MODULE,
     "rayrdma.actors.replicated.watch.hook",
 )
 """The modules that call the user's methods and constructors."""

@@ -112,3 +112,12 @@ def test_a_global_that_only_the_constructor_sets_is_refused():
     with pytest.raises(rayrdma.UsageError, match=r"changes the global MODEL, .* keep that value in self"):
         construct(Loading, (), {})
     assert MODEL is None
+
+
+def test_a_constructor_that_a_script_calls_at_its_top_level_is_checked_too():
+    class Spread:
+        def __init__(self):
+            self.bucket = hash("page") % 64
+
+    with pytest.raises(rayrdma.UsageError, match=r"calls hash\(\) on a str"):
+        exec("construct(Spread, (), {})", {"construct": construct, "Spread": Spread})
