@@ -247,12 +247,13 @@ def test_the_result_of_a_suspended_call_reveals_a_difference_too(world):
 
 
 @pytest.mark.usefixtures("unsampled")
-def test_a_difference_that_only_a_read_has_returned_goes_unnoticed(world):
+def test_a_difference_that_only_a_read_has_returned_is_reported(world):
     journal, kill_leader = start(world)
     journal.sign(0)
-    before = journal.get()
+    journal.get()
     kill_leader()
-    assert journal.get() != before
+    with pytest.raises(rayrdma.StateDiverged, match=r"two replays of Journal\.sign"):
+        journal.get()
 
 
 class LargeMembers(Members):

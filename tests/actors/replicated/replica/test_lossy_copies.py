@@ -51,7 +51,8 @@ LOSSES = "nonlocal variable", "shares memory", "memoryview"
 def test_a_call_that_adds_such_a_part_is_rolled_back(simulated_cluster, pool):
     keeper = rayrdma.replicated(pool=pool)(Keeper).options(name="keeper").remote()
     for loss in (*LOSSES, "seeds random") * 2:
-        with pytest.raises(rayrdma.UsageError, match=f"Keeper.keep was not executed, because .*{loss}"):
+        reason = loss.replace("seeds random", "(seeds|the seed of) random")
+        with pytest.raises(rayrdma.UsageError, match=f"Keeper.keep was not executed, because .*{reason}"):
             keeper.keep(loss)
     assert keeper.get() is None
     keeper.keep("plain")
