@@ -26,6 +26,7 @@ from rayrdma import (
 )
 from rayrdma.laboratory.inputs.reference import reference_to, resolve
 from rayrdma.protocols.paxos import Paxos
+from tests.spy import spy
 
 
 class Echo(Protocol):
@@ -98,8 +99,7 @@ def test_rounds_stop_at_the_first_that_does_not_decide() -> None:
 
 
 def test_processes_that_wait_for_ever_are_ended_with_their_round() -> None:
-    ended: list[int] = []
-    record = ended.append  # the protocol may not name a shared list
+    ended, record = spy()
 
     class Patient(Echo):
         name = "patient"
@@ -176,13 +176,13 @@ def test_what_a_protocol_raises_names_process_exception_and_line(tmp_path: Path)
 
 
 def test_an_error_in_a_later_round_leaves_the_earlier_ones(tmp_path: Path) -> None:
-    rounds = iter(range(3))  # the first one is run twice, to see whether it goes the same way
+    _, count = spy()
 
     class Tiring(Echo):
         name = "tiring"
 
         async def propose(self, value: Value) -> None:
-            if next(rounds, None) is None:
+            if count(value) > 3:  # the first round is run twice, to see whether it goes the same way
                 raise RuntimeError("tired")
             self.process.decide(value)
 

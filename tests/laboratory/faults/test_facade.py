@@ -11,6 +11,7 @@ from rayrdma import Behaviour, Byzantine, Crash, Experiment, Facade, Protocol, R
 from rayrdma.laboratory.simulator.engine import simulate
 from rayrdma.model.operations import COMPARE_AND_SWAP
 from rayrdma.model.trace import Issued, Sent
+from tests.spy import spy
 
 STORES: dict[str, Callable[[Any], Any]] = {
     "write": lambda process: process.write(0, "cells", 0, "a"),
@@ -23,8 +24,7 @@ STORES: dict[str, Callable[[Any], Any]] = {
 
 def attack(act: Callable[[Any], Any], writes: Callable[[int, Any], Any], *faults: Crash) -> tuple[str, list[Any]]:
     """Let p1 await ``act`` behind a facade. Return the registers that p2 then reads, and the results of ``act``."""
-    results = []
-    record = results.append  # the protocol may not name a shared list
+    results, record = spy()
 
     class Copy(Protocol):
         name = "copy"

@@ -19,6 +19,7 @@ from rayrdma.laboratory.bench.ports import free_port
 from tests.actors.leftovers import wait_for
 from tests.actors.replicated.corpus.subject import TO_CLOSE
 from tests.actors.replicated.steps.postgresql import postgresql
+from tests.ray_home import ray_home
 
 
 class Sink(NamedTuple):
@@ -123,7 +124,7 @@ def s3_effects(tmp_path_factory):
         pytest.skip("needs minio, an S3 server")
     port, folder = free_port(), tmp_path_factory.mktemp("s3")
     url = f"http://127.0.0.1:{port}"
-    settings = {"MINIO_ROOT_USER": S3_USER, "MINIO_ROOT_PASSWORD": S3_PASSWORD, "HOME": str(folder)}
+    settings = {"MINIO_ROOT_USER": S3_USER, "MINIO_ROOT_PASSWORD": S3_PASSWORD, "HOME": ray_home(folder)}
     command = ["minio", "server", "--quiet", "--address", f"127.0.0.1:{port}", folder]
     with (
         server(command, port, MINIO_BROWSER="off", MINIO_UPDATE="off", **settings),

@@ -151,7 +151,7 @@ def leading(spec: ActorSpec, slots: Sequence[int]) -> Journaler:
     leader = SimpleNamespace(tail=last, prepared=SimpleNamespace(done=True))
     clock, sessions = SimpleNamespace(elapsed=time.monotonic_ns), SimpleNamespace(machine=None, size=0)
     state = SimpleNamespace(clock=clock, sessions=sessions, now=lambda: 0)
-    log.attach(SimpleNamespace(leader=leader, shape=spec.shape, state=state))
+    log.attach(SimpleNamespace(leader=leader, is_opening=False, shape=spec.shape, state=state))
     for slot in slots:
         state.on_applied(slot, batch := Batch(slot, 0, ()), ENCODE(batch))
     return log
