@@ -139,9 +139,9 @@ class Finding(Record, frozen=True):
 
 
 DIGEST, STATE, PROOF, SNAPSHOT, DIGEST_RESULT, COMPARE, DISPUTE = range(7)
-"""What an `Audit` is for: a routine digest; the state itself; a digest for a follower that may have diverged; a
-snapshot for a follower that has, in logs of release 0.2.0; the digest that an earlier audit has started in the
-background; a digest on which a new leader awaits a follower's verdict; the record that this verdict was negative.
+"""What an `Audit` is for: a routine digest; the state itself; in old logs, a digest for a follower that may have
+diverged, and a snapshot for one that has; the digest that an earlier audit has started in the background; a digest on
+which a new leader awaits a follower's verdict; the record that this verdict was negative.
 """
 
 

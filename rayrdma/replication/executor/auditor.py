@@ -23,7 +23,6 @@ from rayrdma.replication.consensus.entries import (
     DIGEST,
     DIGEST_RESULT,
     DISPUTE,
-    PROOF,
     STATE,
     Audit,
     Batch,
@@ -37,7 +36,6 @@ from rayrdma.replication.executor.commands import (
     COSTLY_CHECK_BYTES,
     Actors,
     Attempt,
-    MethodInfo,
     refusal,
 )
 from rayrdma.replication.executor.deferred_digest import DeferredDigest
@@ -48,7 +46,7 @@ from rayrdma.replication.executor.trial_schedule import TryingFollower
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.serde.values import dump
 from rayrdma.replication.state_machine.execution import Execution, StrayThreads, Watch
-from rayrdma.replication.state_machine.verifier import Difference, MethodNames
+from rayrdma.replication.state_machine.verifier import Difference
 from rayrdma.version import DIGEST_FORMAT
 
 MAX_CALL_DIGEST_BYTES = 1 << 16
@@ -144,13 +142,11 @@ class Auditor(TryingFollower):
         self._unaudited: dict[str, int] = {}  # how many commands have changed each actor since its last digest
         self._costly: set[str] = set()  # the actors that were not cheap at their last measurement
         self._outgrown: set[str] = set()  # the actors whose latest digest has shown that they are no longer tiny
-        self._may_vary: set[MethodNames] = set()  # the methods whose results differ, until a digest shows why
         self._repaired_at: dict[str, int] = {}  # the slot of each actor's last repair
         self._states_in_flight: list[str] = []  # the actors whose state the uncommitted batch carries
         self._has_verifier = False  # whether a follower has reported since a result last waited for one in vain
         self._follower_deadline_ns = 0
         self._second_replay: SecondReplay | None = None  # that of the current term, once the log's end is applied
-        self._warned_of_varying: set[MethodNames] = set()
         # What `Host.on_diverged` has raised. A nested call makes it the method's result, so it is raised again.
         self._step_down_error: Exception | None = None
 
@@ -178,7 +174,6 @@ class Auditor(TryingFollower):
             with self.working("an audit"):
                 self._compare_deferred_digest(waits=True)
         self._has_verifier = False
-        self._may_vary = set()
         self._second_replay = None
 
     @property
@@ -226,12 +221,10 @@ class Auditor(TryingFollower):
         is_due = attempt.is_due
         if must_verify := self.may_verify and self.must_verify(actors):
             self._await_follower(actors)
-        if is_varying := info.names in self.verifier.varying:
-            self._warn_of_varying_result(info, actors)
         digest = 0
         if attempt.digest is not None and not is_transaction:
             digest = attempt.digest()
-        elif must_verify or is_varying:
+        elif must_verify:
             digest = self.digest_or_zero(actors, is_transaction)
         elif info.is_user_code:
             digest = 0 if is_transaction else self._digest_if_tiny(actors, is_due)
@@ -243,8 +236,8 @@ class Auditor(TryingFollower):
             for actor in actors:
                 self._unaudited.pop(actor, None)
             return digest
-        # A rollback takes a different result for a divergence, unless the method is known to vary by then.
-        if info.is_user_code and (is_due or info.names in self._may_vary):
+        # A rollback takes a different result for a divergence, and followers have yet to show that this one repeats.
+        if info.is_user_code and is_due:
             self.exempt_from_rollbacks(actors)
         is_first = info.calls == 1 and info.is_user_code and not is_transaction
         if is_first and not self._was_large(actors[0]):  # a method's first call should not wait for earlier debts
@@ -268,14 +261,6 @@ class Auditor(TryingFollower):
         if meter.total_ns > limit_ns or not digest:
             self._outgrown.add(actor)
         return digest
-
-    def _warn_of_varying_result(self, info: MethodInfo, actors: Actors) -> None:
-        if info.names not in self._warned_of_varying and not self.is_below(actors, MAX_CALL_DIGEST_BYTES):
-            self._warned_of_varying.add(info.names)
-            self._host.warn(
-                f"{' or '.join(info.names)} returns another result on each replica, so each call waits for a digest of "
-                "the state; mark the method @rayrdma.read if it changes nothing, or return a result that does not vary"
-            )
 
     def _may_digest_call(self, actors: Actors) -> bool:
         if actors[0] in self._repaired_at:  # only the digest of a single call shows which method is at fault
@@ -377,8 +362,6 @@ class Auditor(TryingFollower):
                 outcome = self._audit_digest(request) if actor in self._unaudited else None
             elif request.wants == DIGEST_RESULT:
                 outcome = self._deferred_outcome(actor) if self._is_digesting(actor) else None
-            elif request.wants == PROOF:
-                outcome = self._audit_digest(request)
             else:
                 outcome = self._repair(request)
         elif request.findings and self.is_user_actor(actor) is None:  # they also concern the other actors of its class
@@ -412,11 +395,11 @@ class Auditor(TryingFollower):
         return Outcome(state=digest, format=DIGEST_FORMAT, audited_size=deferred.size)
 
     def _audit_digest(self, request: Audit) -> Outcome | None:
-        actor, is_routine = request.actor_id, request.wants == DIGEST
-        if is_routine and self.time < self._budget.available_ns:
+        actor = request.actor_id
+        if self.time < self._budget.available_ns:
             return None
         is_slow = not self._measure_is_cheap(actor) and self.copies_in_background
-        if self._must_postpone_digest(actor, self.time, is_routine):
+        if self._must_postpone_digest(actor, self.time):
             return None
         if is_slow and self._begin_background_digest(request, measures_size=True):
             self._unaudited.pop(actor, None)
@@ -431,11 +414,11 @@ class Auditor(TryingFollower):
             self.check_copyable(actor)
         return Outcome(state=digest, format=DIGEST_FORMAT)
 
-    def _must_postpone_digest(self, actor: str, time_ns: int, is_routine: bool = True) -> bool:
+    def _must_postpone_digest(self, actor: str, time_ns: int) -> bool:
         """Return whether a digest has to wait. Only one at a time runs in the background, within a budget."""
         if actor not in self._costly or not self.copies_in_background:
             return self._is_digesting(actor)
-        return self._deferred_digest is not None or (is_routine and time_ns < self._large_budget.available_ns)
+        return self._deferred_digest is not None or time_ns < self._large_budget.available_ns
 
     def _repair(self, request: Audit) -> Outcome:
         actors = (request.actor_id,)
@@ -486,8 +469,6 @@ class Auditor(TryingFollower):
 
     def receive_report(self, arguments: bytes) -> Sequence[Audit]:
         report = read_report(arguments)
-        self.verifier.varying |= dict.fromkeys(report.varying)
-        self._may_vary = {names for each in report.differences.values() for names in each.varying}
         if not report.differences and report.slot:
             self._has_verifier = True
             self._confirm(report.slot)
@@ -496,14 +477,8 @@ class Auditor(TryingFollower):
             return ()
         audits = self._audits_for(report.failed_trials)
         for actor, difference in report.differences.items():
-            repaired_at = self._repaired_at.get(actor, 0)
-            is_small = self.is_below((actor,), COSTLY_CHECK_BYTES)
-            if self.divergence_error((actor,)) or difference.slot <= repaired_at:
-                continue
-            # A digest is cheaper than a repair, and may show that none is due.
-            if difference.varying and not self.is_cheap(actor):
-                audits.append(Audit(actor, PROOF))
-            else:
+            if not self.divergence_error((actor,)) and difference.slot > self._repaired_at.get(actor, 0):
+                is_small = self.is_below((actor,), COSTLY_CHECK_BYTES)
                 audits.append(Audit(actor, STATE, _findings_of(difference, is_small)))
         return audits
 

@@ -48,7 +48,7 @@ LOST_RESULT = pack_exception(
 )
 """What a follower caches if its own result differs from one that the leader did not log."""
 HAVE_DIGESTS: MethodNames = ("have digests",)
-"""Ends a snapshot's list of varying methods, unless it is from a release that gave their calls no digests."""
+"""Ends an old snapshot's list of the methods whose results vary, unless its release gave their calls no digests."""
 LACKS_STATE = "the snapshot of the state that accept_state chose is missing"
 
 
@@ -58,14 +58,12 @@ class Report(Record, frozen=True):
     Attributes:
         slot: if there are no differences, the follower has reproduced the log up to this slot.
         differences: the actors for which the follower needs the leader's state, by actor id.
-        varying: the methods whose results differ between replicas although the states are equal.
         failed_trials: what the follower's trials have found.
         compared: by actor id, the follower's verdict on each digest that a new leader waits for.
     """
 
     slot: int
     differences: dict[str, Difference]
-    varying: tuple[MethodNames, ...] = ()
     failed_trials: tuple[FailedTrial, ...] = ()
     compared: dict[str, Compared] = msgspec.field(default_factory=dict)
 
@@ -455,22 +453,20 @@ class Follower(Sessions, ABC):
     def report(self, previous: Report) -> Report | None:
         """Return what the leader must learn from this replica, given its last report that had no differences."""
         self._compare_deferred_digest()
-        verifier = self.verifier
+        differences = self.verifier.differences
         slot = previous.slot if self._unchecked else self._awaited_slot
         failed = self._failed_trials()
         if self._compared:
             self._compared = {key: each for key, each in self._compared.items() if each != previous.compared.get(key)}
-        has_news = self._compared or slot > previous.slot or len(verifier.varying) > len(previous.varying)
-        if verifier.differences or failed or has_news:
-            return Report(slot, dict(verifier.differences), (*verifier.varying,), (*failed,), dict(self._compared))
+        if differences or failed or self._compared or slot > previous.slot:
+            return Report(slot, dict(differences), (*failed,), dict(self._compared))
         return None
 
     def on_installed(self, slot: int) -> None:
         self._slot = slot
 
     def extra_state(self) -> bytes:
-        varying = [*self.verifier.varying, HAVE_DIGESTS] if self.verifier.varying else []
-        return ENCODE((self.clock_ns, self.findings, self.verifier.differences, varying))
+        return ENCODE((self.clock_ns, self.findings, self.verifier.differences, ()))
 
     def on_session_expired(self, session_id: int, last: int) -> None:
         self._expired_sessions.add(session_id, last, self.time)
@@ -485,7 +481,6 @@ class Follower(Sessions, ABC):
         self._unchecked = set()
         self._deferred_digest = self._comparison = None
         self.clock_ns, self.findings, self.verifier.differences, varying = _decode(data) if data else (0, {}, {}, [])
-        self.verifier.varying = {names: None for names in varying if names != HAVE_DIGESTS}
         self.verifier.exempt = set() if HAVE_DIGESTS in varying else {*varying}
         if self.trials is not None:  # the snapshot may have skipped the states that were logged with these findings
             self.trials.forget(self.findings.__contains__)

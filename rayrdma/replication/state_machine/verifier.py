@@ -1,8 +1,7 @@
 """Compares replayed commands with their outcomes, on a follower or in a restore (rule E4).
 
-Only the state matters in the end. If a digest shows that it equals the leader's, earlier differences are dropped. If
-that same command's result differed, its method returns something that varies, such as a process id. That excuses no
-other call, so the leader gives each later call of that method a digest of its own.
+Only the state matters in the end. If a digest shows that it equals the leader's, earlier differences are dropped.
+That excuses no later call.
 """
 
 from __future__ import annotations
@@ -69,14 +68,12 @@ class Verifier:
 
     Attributes:
         differences: the actors whose state may differ from the leader's, by actor id.
-        varying: the methods whose results have differed although the states were equal.
-        exempt: those that release b1d32aa9 has listed in a snapshot. It gave their calls no digests, so their results
-            are not compared.
+        exempt: the methods whose results vary, if release b1d32aa9 has listed them in a snapshot. It gave their calls
+            no digests, so their results are not compared.
     """
 
     def __init__(self) -> None:
         self.differences: dict[str, Difference] = {}
-        self.varying: dict[MethodNames, None] = {}
         self.exempt: set[MethodNames] = set()
         # The commands that each actor has replayed since it last matched a digest. A value is the slot of the audit
         # whose digest, which is still being computed, covers all of those calls.
@@ -131,9 +128,7 @@ class Verifier:
                 found = found or "produces a different state than it did originally"
                 has_returned = False
             else:
-                if found and has_returned:
-                    self.varying[names] = None
-                self._confirm(actors)
+                self.reset(actors)
                 actors = ()
         if found:
             self._add(f"replaying {describe()} {found}", slot, (*actors, *others), names, has_returned)
@@ -149,7 +144,7 @@ class Verifier:
         if stored.format != DIGEST_FORMAT:
             return True
         if has_digest(state, stored.state):
-            self._confirm((actor,))
+            self.reset((actor,))
             return True
         suspects = " or ".join([*dict.fromkeys(name for each in self._undigested.get(actor, ()) for name in each)][:5])
         self._add(f"replaying {suspects or 'a call'} produces a different state than it did originally", slot, (actor,))
@@ -172,10 +167,8 @@ class Verifier:
 
         That says nothing about the commands since then. They remain suspects, and what they have added still counts.
         """
-        if earlier is not None:
-            self.varying |= dict.fromkeys(earlier.varying)
-            if earlier.varying and self.differences.get(actor) == earlier:
-                del self.differences[actor]
+        if earlier is not None and earlier.varying and self.differences.get(actor) == earlier:
+            del self.differences[actor]
         calls = self._undigested.pop(actor, {})
         if later := {names: at for names, at in calls.items() if at is None or at > slot}:
             self._undigested[actor] = later
@@ -205,12 +198,6 @@ class Verifier:
                 self.differences[actor] = replace(known, slot=slot, varying=(), culprits=known.varying)
             elif known.varying and names not in known.varying:
                 self.differences[actor] = replace(known, varying=(*known.varying, names))
-
-    def _confirm(self, actors: Sequence[str]) -> None:
-        """Record that these actors match a digest, so that the results that differed were harmless."""
-        for difference in filter(None, map(self.differences.get, actors)):
-            self.varying |= dict.fromkeys(difference.varying)
-        self.reset(actors)
 
     def reset(self, actors: Iterable[str]) -> None:
         """Record that these actors have the leader's state, or no longer exist."""

@@ -241,21 +241,10 @@ def test_a_result_that_once_varied_harmlessly_excuses_no_later_call():
     assert replayed.differences() == {"": "replaying Frontier.take returns ['d'], but it returned ['c'] originally"}
 
 
-def test_each_call_of_a_varying_method_gets_a_digest_at_any_size():
-    warnings = []
-    LIBRARY.function, leader = int, started(host=Host(warn=warnings.append))
-    leader.verifier.varying[("Ledger.show",)] = None
-    batches = executed(leader, [("grow",), *[("show",)] * 6])
-    assert all(batch.outcomes[0].state for batch in batches[2:])
-    assert [line.partition(",")[0] for line in warnings] == ["Ledger.show returns another result on each replica"]
-
-
 @pytest.mark.parametrize("is_released", [True, False])
 def test_only_a_released_snapshot_exempts_a_varying_method(is_released):
-    writer, reader = started(), started()
-    writer.verifier.varying[("Ledger.show",)] = None
-    reader.restore_extra_state(ENCODE((0, {}, {}, [("Ledger.show",)])) if is_released else writer.extra_state())
-    assert reader.verifier.varying == writer.verifier.varying
+    reader, varying = started(), [("Ledger.show",)]
+    reader.restore_extra_state(ENCODE((0, {}, {}, varying if is_released else [*varying, ("have digests",)])))
     assert reader.verifier.exempt == ({("Ledger.show",)} if is_released else set())
 
 

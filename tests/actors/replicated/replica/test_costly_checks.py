@@ -169,13 +169,13 @@ def test_the_state_of_every_pooled_actor_that_has_run_the_method_meanwhile_is_lo
 
 
 @each_kind
-def test_a_call_is_tried_while_a_varying_result_awaits_its_digest(options):
+def test_a_call_is_tried_while_a_varying_result_awaits_its_repair(options):
     with SimulatedCluster(storage=False) as cluster:
         actor = filled(cluster, options, has_set=True)
         actor.vary()
         actor.take()
         cluster.advance(3)
-        assert [*actor.status().nondeterministic] == ["Table.take"]
+        assert "Table.take" in actor.status().nondeterministic
 
 
 def test_a_follower_that_has_missed_the_due_calls_tries_the_next_one():

@@ -14,7 +14,7 @@ from rayrdma.replication.consensus.entries import LogShape
 from rayrdma.replication.consensus.interface import StateTooLarge
 from rayrdma.replication.consensus.snapshots import Snapshots
 from rayrdma.replication.consensus.state import ReplicaState
-from rayrdma.replication.executor.auditor import COMMANDS_PER_LARGE_AUDIT, Auditor
+from rayrdma.replication.executor.auditor import COMMANDS_PER_LARGE_AUDIT
 from rayrdma.replication.executor.follower import Follower
 from rayrdma.replication.executor.stand_alone import StandAloneExecutor
 from rayrdma.testing import SimulatedCluster
@@ -124,16 +124,12 @@ class Varying(Large):
 @pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"pool": "pool"}], ids=["stand-alone", "pooled"])
 @pytest.mark.parametrize("diverges", [None, "before", "meanwhile"])
-def test_a_varying_result_is_cleared_in_the_background_unless_the_state_differs(monkeypatch, options, diverges):
+def test_a_varying_result_is_repaired_whether_or_not_the_state_differs(monkeypatch, options, diverges):
     with SimulatedCluster() as cluster:
         actor = rayrdma.replicated(**options)(Varying).options(name="large").remote()
         actor.grow([])
         cluster.advance(60)
         monkeypatch.setattr(host, "FORKED_CALL_NS", 10**9)
-        audit, audits = Auditor._audit_digest, []
-        monkeypatch.setattr(
-            Auditor, "_audit_digest", lambda *args, **kw: audits.append(audit(*args, **kw)) or audits[-1]
-        )
         actor.pid(keeps=diverges == "before")
         cluster.advance(0.5)
         actor.add(diverges=diverges == "meanwhile")
@@ -141,8 +137,7 @@ def test_a_varying_result_is_cleared_in_the_background_unless_the_state_differs(
         hidden = actor.hidden_value()
         for _ in range(50):
             cluster.advance(0.1)
-        assert {outcome.digest_follows for outcome in audits if outcome} == {True}
-        assert bool(actor.status().nondeterministic) == bool(diverges)
+        assert "Varying.pid" in actor.status().nondeterministic
         cluster.kill_leader(actor)
         assert actor.hidden_value() == hidden
         cluster.restart()

@@ -299,12 +299,12 @@ def test_a_result_of_a_large_state_may_vary_too(cluster, pool):
 
 
 @pytest.mark.slow
-def test_a_digest_shows_that_a_result_of_a_huge_state_only_varies(cluster):
+def test_a_varying_result_of_a_huge_state_makes_its_method_run_once(cluster):
     notes = create(None, "notes", HUGE)
     notes.process()
     cluster.advance(3)
     notes.process()
-    assert (notes.status().nondeterministic, notes.status().whole) == ({}, True)
+    assert ([*notes.status().nondeterministic], notes.status().whole) == (["Notes.process"], True)
     cluster.kill_leader(notes)
     assert notes.get() == []
 

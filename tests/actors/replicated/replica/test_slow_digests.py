@@ -36,7 +36,7 @@ class Rows:
         return SOURCES["undeclared"]()
 
     def vary_each_time(self):
-        return time.perf_counter()
+        return f"{self!r}"  # a rollback loads the instance at another address
 
     def diverge(self, really):
         self.secret = really and SOURCES["undeclared"]()
@@ -85,7 +85,7 @@ def test_a_rollback_does_not_take_a_varying_result_for_a_divergence(world, pool)
             actor.add(0)
         time.sleep(0.1)
     time.sleep(10)
-    assert (actor.status().leader.pid, bool(actor.status().nondeterministic)) == (leader, False)
+    assert (actor.status().leader.pid, [*actor.status().nondeterministic]) == (leader, ["Rows.vary_each_time"])
     os.kill(leader, 9)
     assert actor.add() == 2
 
