@@ -6,12 +6,11 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from functools import partial
 from typing import Any
 
 from xxhash import xxh3_128_hexdigest
 
-from rayrdma.replication.serde.digest import Opener, WorkMeter
+from rayrdma.replication.serde.digest import WorkMeter
 
 MIN_HASHED_BYTES = 1 << 18
 """The size from which an array is hashed that way. Digests are stored, so this must not follow `MIN_BLOB_BYTES`."""
@@ -36,15 +35,13 @@ def has_plain_elements(array: Any) -> bool:
     return array.dtype.kind in "biufc" and array.dtype.char not in "gG"
 
 
-def hashing_arrays(opener: Opener, meter: WorkMeter | None) -> Opener:
-    """Return an opener that replaces the elements of a large array by their hash."""
+def open_large_array(part: Any, meter: WorkMeter | None) -> tuple[str, Any] | None:
+    """Return a large array's type tag and contents, with a hash in place of its elements; None for other parts."""
     numpy = sys.modules.get("numpy")
-    return opener if numpy is None or _IS_OLD.get() else partial(_open_part, numpy, opener, meter)
-
-
-def _open_part(numpy: Any, opener: Opener, meter: WorkMeter | None, part: Any) -> tuple[str, Any]:
-    if type(part) is not numpy.ndarray or part.nbytes < MIN_HASHED_BYTES or not has_plain_elements(part):
-        return opener(part)
+    if numpy is None or type(part) is not numpy.ndarray:
+        return None
+    if part.nbytes < MIN_HASHED_BYTES or not has_plain_elements(part) or _IS_OLD.get():
+        return None
     if meter is not None:
         meter.total_ns += part.nbytes // BYTES_PER_NS
     # Stored digests fix this hash. A collision could hide a divergence, but never selects a value.

@@ -46,7 +46,7 @@ enum {
     ITEMS_PER_CHUNK = 100,
     STEPS_PER_PAUSE = 4096,
     MIN_BYTES_WITHOUT_GIL = 1 << 20,
-    MIN_CAPACITY = 256,
+    MIN_CAPACITY = 8, /* every write to a tiny state has a digest, and small blocks are quick to allocate */
 };
 
 /* A first colour is an unsigned 64-bit number, and a mixed one is a signed one. They are compared and added by value. */

@@ -12,7 +12,7 @@ the messages that methods have sent with ``rayrdma.send``, until a *dispatcher* 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from random import Random
@@ -37,7 +37,7 @@ from rayrdma.replication.consensus.interface import (
 )
 from rayrdma.replication.consensus.invariants import InvariantBroken
 from rayrdma.replication.serde.array_arguments import DataUnpickler
-from rayrdma.replication.serde.array_digests import hashing_arrays
+from rayrdma.replication.serde.array_digests import open_large_array
 from rayrdma.replication.serde.calls import (
     MISSING_CODE_ERRORS,
     error_in,
@@ -529,7 +529,8 @@ class ActorMachine:
             value = self._convert_state(version, trial=True)
             self._prepared_upgrade = version, value
             cls: type = type(value)
-            return _digest_with_cached(value, cached_property_names(cls)) ^ self.outbox.digest()
+            opener = partial(_open_part, value, cached_property_names(cls), None)
+            return digest(value, opener, opens_plain_parts=False) ^ self.outbox.digest()
         except CodeUnavailable:  # only this process cannot load the code, which is no reason to refuse the upgrade
             raise
         except Exception as error:
@@ -588,9 +589,10 @@ class ActorMachine:
         Raises:
             UsageError: a method has stored a value that cannot be copied. The message names the attribute.
         """
+        meter = self.execution.digest_work
+        opener = partial(_open_part, self.value, self._cached_by_commands, meter)
         try:
-            of_instance = _digest_with_cached(self.value, self._cached_by_commands, self.execution.digest_work)
-            return of_instance ^ self.outbox.digest()
+            return digest(self.value, opener, meter, opens_plain_parts=False) ^ self.outbox.digest()
         except Exception:
             check_copyable(self.value)
             raise
@@ -655,14 +657,9 @@ def _unloadable(name: str, error: Exception) -> UsageError:
     )
 
 
-def _digest_with_cached(value: Any, names: Collection[str], meter: WorkMeter | None = None) -> int:
-    """Return the digest of an instance, including these ``cached_property`` values, which commands may have changed."""
-    opener = partial(_open_with_cached, value, frozenset(names)) if names else decompose_part
-    return digest(value, hashing_arrays(opener, meter), meter, opens_plain_parts=False)
-
-
-def _open_with_cached(instance: Any, kept: frozenset[str], part: Any) -> tuple[str, Any]:
-    return decompose_part(part, kept) if part is instance else decompose_part(part)
+def _open_part(instance: Any, cached: frozenset[str], meter: WorkMeter | None, part: Any) -> tuple[str, Any]:
+    """Open a part of an instance for its digest, which includes the ``cached`` properties that commands have set."""
+    return open_large_array(part, meter) or (decompose_part(part, cached) if part is instance else decompose_part(part))
 
 
 def lease_seconds_held(value: Any, moment: Moment) -> float:
