@@ -32,7 +32,7 @@ CHANGING_NAMES = frozenset(
 _STORES = "STORE_ATTR", "STORE_SUBSCR", "STORE_SLICE", "DELETE_ATTR", "DELETE_SUBSCR"
 _NAME_LOADS = "LOAD_ATTR", "LOAD_METHOD", "LOAD_SUPER_ATTR", "LOAD_GLOBAL", "LOAD_NAME"
 _PLAIN_TYPES = dict, list, set, tuple, str, bytes, int, float, deque, Counter, OrderedDict, datetime, timedelta, Decimal
-_LOOKUP_NAMES = frozenset(
+LOOKUP_NAMES = frozenset(
     {name for kind in _PLAIN_TYPES for name in dir(kind) if not (name.startswith("_") or name.endswith("_update"))}
     | {"tolist", "item", "tobytes", "_asdict", "_replace"}
 )
@@ -45,17 +45,20 @@ MAX_SEARCHED_PARTS, MAX_PARTS_PER_CONTAINER = 500, 8
 """The bounds of the search for a part that a lookup changes. A container's first items stand for the others."""
 
 
-class _Step(NamedTuple):
+class Step(NamedTuple):
     """An instruction, as Python 3.11 would name it.
 
     Attributes:
         is_join: whether a jump leads to it, so that its operand need not come from the instruction before it.
+        effect: by how much it changes the depth of the stack.
     """
 
     opname: str
     argval: Any
     argrepr: str
     is_join: bool
+    effect: int
+    line: int | None
 
 
 def seems_to_write(instance: Any, method: str) -> bool:
@@ -69,22 +72,28 @@ def seems_to_write(instance: Any, method: str) -> bool:
 @lru_cache(maxsize=1024)
 def _inspect(cls: type, method: str) -> tuple[bool, frozenset[str]]:
     """Return whether the code that a method may reach may change anything, and the names that it uses."""
-    functions = [*_methods_named(cls, method)]
     names: set[str] = set()
+    for code, namespace, owners in reachable_code(cls, method):
+        if _stores(code) or _calls_unknown(code, namespace, owners):
+            return True, frozenset()
+        names.update(code.co_names)
+    return False, frozenset(names)
+
+
+def reachable_code(cls: type, method: str) -> Iterator[tuple[CodeType, dict[str, Any], list[type]]]:
+    """Yield the user's code that a method names, also indirectly, each with its globals and the classes it knows."""
+    functions = [*_methods_named(cls, method)]
     for function in functions:  # the loop appends to the list
         # A name may be that of any method of the classes that the module knows, such as a record's.
         owners = [cls, *(each for each in [*function.__globals__.values()] if issubclass(type(each), type))]
         for code in _with_nested(function.__code__):
-            if _stores(code) or _calls_unknown(code, function.__globals__, owners):
-                return True, frozenset()
-            names.update(code.co_names)
+            yield code, function.__globals__, owners
             for name in code.co_names:
                 called = [each for owner in owners for each in _methods_named(owner, name)]
                 helper = function.__globals__.get(name)
                 if type(helper) is FunctionType and not _is_librarys(helper):
                     called.append(helper)
                 functions += [each for each in dict.fromkeys(called) if each not in functions]
-    return False, frozenset(names)
 
 
 def _is_librarys(function: FunctionType) -> bool:
@@ -93,7 +102,7 @@ def _is_librarys(function: FunctionType) -> bool:
 
 def _calls_unknown(code: CodeType, namespace: dict[str, Any], owners: list[type]) -> bool:
     """Return whether code uses a function or a method that is neither the user's nor known to change nothing."""
-    for before, step in pairwise(_steps(code)):
+    for before, step in pairwise(steps_in(code)):
         name = step.argval
         if step.opname == "CALL_FUNCTION_EX":  # with ``*args``, a method is loaded like any attribute
             return True
@@ -102,7 +111,7 @@ def _calls_unknown(code: CodeType, namespace: dict[str, Any], owners: list[type]
         if step.opname == "LOAD_GLOBAL" and not _is_harmless_global(name, namespace):
             return True
         is_of_module = before.opname == "LOAD_GLOBAL" and isinstance(namespace.get(before.argval), ModuleType)
-        is_unlisted = step.opname == "LOAD_METHOD" and not is_of_module and name not in _LOOKUP_NAMES
+        is_unlisted = step.opname == "LOAD_METHOD" and not is_of_module and name not in LOOKUP_NAMES
         if is_unlisted and all(_is_librarys(each) for owner in owners for each in _methods_named(owner, name)):
             return True
     return False
@@ -138,7 +147,7 @@ def _with_nested(code: CodeType) -> Iterator[CodeType]:
             yield from _with_nested(constant)
 
 
-def _steps(code: CodeType) -> Iterator[_Step]:
+def steps_in(code: CodeType) -> Iterator[Step]:
     """Yield the instructions of code. Later Pythons have renamed some of them, and joined others in pairs."""
     is_join = False
     for each in dis.get_instructions(code):
@@ -150,18 +159,19 @@ def _steps(code: CodeType) -> Iterator[_Step]:
             opname = "LOAD_METHOD"
         elif (opname, each.argrepr) == ("BINARY_OP", "[]"):
             opname = "BINARY_SUBSCR"
+        line = each.positions.lineno if each.positions else None
         if opname.count("_FAST") == 2:
             first, _, second = opname.partition("_FAST_")
-            yield _Step(f"{first}_FAST", each.argval[0], "", is_join)
-            yield _Step(second, each.argval[1], "", False)
+            yield Step(f"{first}_FAST", each.argval[0], "", is_join, 1 if first == "LOAD" else -1, line)
+            yield Step(second, each.argval[1], "", False, 1 if second == "LOAD_FAST" else -1, line)
         else:
-            yield _Step(opname, each.argval, each.argrepr, is_join)
+            yield Step(opname, each.argval, each.argrepr, is_join, dis.stack_effect(each.opcode, each.arg), line)
         is_join = False
 
 
 def _stores(code: CodeType) -> bool:
     """Return whether code changes an object in place, other than a container that it has just created."""
-    steps = [*_steps(code)]
+    steps = [*steps_in(code)]
     assigned = [(name, "") for name in code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]]
     # After ``rows = self.rows or []``, the variable may hold either.
     assigned += [

@@ -55,6 +55,7 @@ from rayrdma.replication.executor.member_checks import (
 from rayrdma.replication.executor.old_moves import DIVERT_SESSION, replay_diversion
 from rayrdma.replication.executor.read_checks import ReadChecks
 from rayrdma.replication.executor.savepoint import Savepoint
+from rayrdma.replication.executor.writing_lines import WritingLines
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.pools.member_record import MemberRecord
 from rayrdma.replication.pools.member_table import LOAD_MEMBER_TIMEOUT_S, MAX_MEMBER_BYTES
@@ -521,12 +522,27 @@ class PoolExecutor(Executor):
             return pool.call(REFUSE, refused, READ_MOMENT)
         refused_before = pool.refused_reads
         is_dry_run = self._read_checks.is_due(key) and self._waits_for_dry_run(record, called, arguments)
-        result = pool.read(method, arguments, is_dry_run)
+        read = partial(pool.read, method, arguments)
+        if is_dry_run or (lines := self._writing_lines(record, called)) is None:
+            result = read(is_dry_run)
+        else:
+            member = pool.loaded.get(actor_id)
+            result = lines.read(None if member is None else member.value, partial(read, False), partial(read, True))
+        if key not in self._read_checks.lines:  # the read has loaded the member
+            self._writing_lines(record, called)
         if self._step_down_error is not None:
             raise self._step_down_error
         if pool.refused_reads > refused_before:
             self._read_checks.on_refused(key)
         return self._unless_thread_is_left(actor_id, result) if self._execution.has_started_thread else result
+
+    def _writing_lines(self, record: MemberRecord, method: str) -> WritingLines | None:
+        key, member = record.key + method, self._pool.loaded.get(record.origin)
+        if member is not None and key not in self._read_checks.lines:
+            pooled = self._pool.classes[record.key]
+            if pooled.methods.get(method) and not pooled.ready_made:
+                self._read_checks.find_lines(key, member.value, method)
+        return self._read_checks.lines.get(key)
 
     def _waits_for_dry_run(self, record: MemberRecord, method: str, arguments: bytes) -> bool:
         """Return whether a due read must wait for its dry run. Otherwise start that in the background, if possible."""

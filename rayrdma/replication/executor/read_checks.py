@@ -3,14 +3,17 @@
 A method's reads 1, 2, 4 and so on are due. The check is a dry run, which takes time in proportion to the state. The
 caller waits for it if the state is cheap, and at any size if the method is more than a plain lookup. Those lookups of a
 costly state get their dry run in a fork. If that finds a change, later calls are refused.
+
+A read that is not due gets a dry run if it reaches a line that writes (see `writing_lines`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from rayrdma.replication.consensus.interface import BackgroundCall
+from rayrdma.replication.executor.writing_lines import WritingLines, find_writing_lines
 
 MIN_RECHECK_CALLS = 1024
 """The due reads between the first and this one get no fork, because they follow each other too closely."""
@@ -35,6 +38,12 @@ class ReadChecks:
         self._counts: dict[str, int] = {}
         self._refusals: dict[str, bytes] = {}  # what forks have found
         self._running: _Running | None = None
+        self.lines: dict[str, WritingLines | None] = {}  # by key; None for a method that has none
+
+    def find_lines(self, key: str, instance: Any, method: str) -> None:
+        """Find the lines at which a read of the user's may write, unless they are known."""
+        if key not in self.lines:
+            self.lines[key] = find_writing_lines(instance, method)
 
     def is_due(self, key: str) -> bool:
         """Count a read, and return whether to check it. A method may change the state only sometimes."""

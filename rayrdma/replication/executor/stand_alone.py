@@ -495,6 +495,9 @@ class StandAloneExecutor(Executor):
             return self.machine.call(REFUSE, refused, READ_MOMENT)
         if self._read_checks.is_due(method):
             result = self._checked_read(method, arguments)
+        elif (lines := self._read_checks.lines.get(method)) is not None:
+            unchecked = partial(self.machine.call, method, arguments, READ_MOMENT)
+            result = lines.read(self.machine.value, unchecked, partial(self._read_after_dry_run, method, arguments))
         else:
             result = self.machine.call(method, arguments, READ_MOMENT)
         return self._unless_thread_is_left("", result) if self._execution.has_started_thread else result
@@ -508,6 +511,8 @@ class StandAloneExecutor(Executor):
     def _checked_read(self, method: str, arguments: bytes) -> bytes:
         machine = self.machine
         is_users = self.is_user_actor("") and is_marked_read_only(self.actor_class(), method)
+        if is_users:
+            self._read_checks.find_lines(method, machine.value, method)
         if self.is_cheap("") or (is_users and seems_to_write(machine.value, method)):
             return self._read_after_dry_run(method, arguments)
         if is_users:

@@ -67,7 +67,7 @@ def reduce_record(part: Any) -> Any:
 def record_reducer(cls: type) -> Callable[[Any], Any] | None:
     """Return the function that `reduce_record` uses for the instances of a class, if any."""
     package = str(cls.__module__).partition(".")[0]
-    if package == "rayrdma" or package in sys.stdlib_module_names or _pickles_itself(cls):
+    if package == "rayrdma" or package in sys.stdlib_module_names or pickles_itself(cls):
         return None
     if names := _positions(cls):
         return partial(_reduce_tuple if issubclass(cls, tuple | Struct) else _reduce_slots, names)
@@ -81,7 +81,7 @@ def record_reducer(cls: type) -> Callable[[Any], Any] | None:
 
 
 @lru_cache(maxsize=1024)
-def _pickles_itself(cls: type) -> bool:
+def pickles_itself(cls: type) -> bool:
     """Return whether a class has its own way of pickling, which may omit or convert its fields on purpose."""
     hooks = {"__setstate__", *PICKLE_HOOKS} - {"__slots__", "__class__", "__getattribute__"}
     # attrs gives its hooks the name of the user's module, so only their globals show where they come from.
@@ -181,7 +181,7 @@ def set_fields(part: Any, state: tuple[Any, ...]) -> None:
     cls: type = type(part)
     names, *values = state
     # A __setstate__ of the user's converts the list that pickle would pass.
-    if names == _positions(cls) or (_pickles_itself(cls) and hasattr(cls, "__setstate__")):
+    if names == _positions(cls) or (pickles_itself(cls) and hasattr(cls, "__setstate__")):
         part.__setstate__(values)
         return
     named = _by_current_names(cls, names, values)
@@ -205,7 +205,7 @@ def set_attrs_state(part: Any, state: dict[str, Any]) -> None:
     _check_not_renamed(cls, state)
     # attrs ignores an unknown name. A caller may do that, but an actor would lose the value.
     receiver = RECEIVER.get(None)
-    if (IS_NEW_CALL.get() or (receiver and is_primitive(receiver))) and not _pickles_itself(cls):
+    if (IS_NEW_CALL.get() or (receiver and is_primitive(receiver))) and not pickles_itself(cls):
         for name in (name for name in state if not hasattr(cls, name) and name not in dict(fields_of(cls))):
             raise _has_no_field(cls, name)
     set_state(part, state)
@@ -302,7 +302,7 @@ def keeps_order(old_fields: Names, new_fields: Names) -> bool:
 
 def is_record(cls: type) -> bool:
     """Return whether a class lists its fields, and leaves its pickling to the library that has created it."""
-    return any(hasattr(cls, mark) for mark in _RECORD_MARKS) and not _pickles_itself(cls)
+    return any(hasattr(cls, mark) for mark in _RECORD_MARKS) and not pickles_itself(cls)
 
 
 @lru_cache(maxsize=1024)
