@@ -14,6 +14,7 @@ from rayrdma.actors.replicated.code.stray_threads import end_stray_threads, reco
 from rayrdma.actors.replicated.construction.logging_check import warn_if_logging_is_configured
 from rayrdma.actors.replicated.construction.settings_check import watching_settings
 from rayrdma.actors.replicated.determinism.install import constructing
+from rayrdma.actors.replicated.watch.leftovers import FINALIZER_ADVICE, cancel_finalizers, newest_finalizer
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.coroutines.construction import ConstructionLoop
 from rayrdma.replication.serde.finalizers import disarm
@@ -51,6 +52,7 @@ def construct(
             "set self.ready = asyncio.create_task(self.setup()) there, and await self.ready in the methods"
         )
     running = nullcontext() if loop is None or not uses_event_loop(cls) else loop.running(loop)
+    newest = newest_finalizer()
     with (
         warn_if_logging_is_configured(cls),
         with_variables(env_vars),
@@ -63,6 +65,8 @@ def construct(
         value = disarm(cls(*args, **kwargs))
         configured.append(value)
         seeded.append(value)
+    if owner := cancel_finalizers(newest, [value]):
+        raise UsageError(f"{cls.__name__}.__init__ registers a weakref.finalize of a {owner}, {FINALIZER_ADVICE}")
     # A thread of the creator's, such as a log shipper, may well hold a value that the constructor has passed to it.
     if end_stray_threads(threads, [value], depth=1) is StrayThreads.ENDED:
         raise UsageError(

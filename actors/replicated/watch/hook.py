@@ -31,6 +31,7 @@ from rayrdma.actors.replicated.watch.known import (
     builtin_name,
     is_outside_file,
 )
+from rayrdma.actors.replicated.watch.leftovers import CREATE_TASK_DEFINITIONS, Leftovers
 from rayrdma.actors.replicated.watch.named_values import Names, Variable
 from rayrdma.actors.replicated.watch.outside_state import ATOMS, CACHED, MISSING, Contents, Place, is_cache
 from rayrdma.actors.replicated.watch.uses import changed_parameters
@@ -79,6 +80,7 @@ class _Verdicts:
         self.contents: dict[tuple[int, str], Contents] = {}
         self.caches: dict[CodeType, Contents] = {}
         self.closed_call_tests = ClosedCallTests(cls)
+        self.leftovers = Leftovers(cls)
 
 
 class ProfileHook:
@@ -96,6 +98,7 @@ class ProfileHook:
         self._finished: set[int] = set()  # the ids of the functions that need no more attention in this call
         self._changes: Changes | None = None
         self._frames = FrameWatch()
+        self._leftovers: dict[Leftovers, None] = {}  # those of the classes whose code the command has run
         self._change = ""  # one that was found before the command's end
         self._verdicts = _Verdicts(object)
 
@@ -108,6 +111,8 @@ class ProfileHook:
                 return function(*args)
         outer, outer_hook = (self._verdicts, self._skipped, self._finished), getprofile()
         self._verdicts, self._skipped, self._finished = verdicts, None, set()
+        self._leftovers[verdicts.leftovers] = None
+        verdicts.leftovers.begin()
         setprofile(self._hook)
         try:
             return function(*args, **kwargs)
@@ -158,6 +163,8 @@ class ProfileHook:
             self._by_class.pop(verdicts.cls, None)
         verdicts.code.append(code)
         handler = self._handler_for(code, frame.f_globals)
+        if verdicts.known.origin(frame.f_globals.get("__name__")) is Origin.USER:
+            verdicts.leftovers.add_classes(frame)
         if code in verdicts.caches:
             handler = partial(self._on_cache_miss, handler)
         if handler is None:
@@ -170,6 +177,8 @@ class ProfileHook:
         module, known = namespace.get("__name__", ""), self._verdicts.known
         if (replaced := STAND_INS.get(f"{module}.{code.co_qualname}")) is not None:
             return lambda frame: self._on_unknown(f"calls {replaced}", frame.f_back or frame)
+        if code.co_name in CREATE_TASK_DEFINITIONS and package_of(str(module)) == "ray":
+            return self._on_task_definition
         if _CALLERS.excludes(module):
             return partial(setattr, self, "_skipped")
         if f"{module}.{code.co_qualname}" in _SETTERS:
@@ -185,6 +194,10 @@ class ProfileHook:
         names = Names(code, namespace, self._verdicts.cls, known)
         needs_attention = names.variables or names.kept or names.missing_modules or names.may_store
         return partial(self._enter, names) if needs_attention else None
+
+    def _on_task_definition(self, frame: FrameType) -> None:
+        self._skipped = frame
+        self._frames.add_return_handler(frame, self._verdicts.leftovers.add_task_definition)
 
     def _on_builtin(self, frame: FrameType, function: Any) -> None:
         verdicts, owner = self._verdicts, function.__self__
@@ -381,6 +394,9 @@ class ProfileHook:
 
     def undo_changes(self) -> str:
         """End a command. Undo what it has changed outside the instance, and return the first change with its remedy."""
+        while self._leftovers:
+            change = self._leftovers.popitem()[0].end()
+            self._change = self._change or change
         if self._changes is None and not self._change:
             return ""
         self._frames.clear()

@@ -41,6 +41,8 @@ from rayrdma.replication.serde.awaitables import (
 )
 from rayrdma.replication.serde.decimal_settings import settings_of
 from rayrdma.replication.serde.digest import MARSHAL_TYPES, MARSHAL_VERSION, decompose_part, digest
+from rayrdma.replication.serde.extra_attributes import may_omit_attributes
+from rayrdma.replication.serde.plain_data import is_of_library
 from rayrdma.replication.serde.python_versions import as_in_oldest_python
 from rayrdma.replication.serde.references import Reference
 
@@ -230,6 +232,9 @@ class _Walker:
             return tag, [*(each for each in content if type(each) in MARSHAL_TYPES), *others]
         if kind is self._array_type and not is_state and type(part.base) is kind:  # a view is an alias too
             return tag, [*content, part.base]
+        # A coroutine that runs again does not repeat its changes to what the user's ``__reduce__`` omits.
+        if not (is_state or isinstance(part, type) or is_of_library(kind)) and may_omit_attributes(kind):
+            return tag, [*content, vars(part)]
         return tag, content
 
 

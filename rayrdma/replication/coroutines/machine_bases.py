@@ -25,7 +25,7 @@ from rayrdma.replication.coroutines.comparison import is_quick_to_compare
 from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.coroutines.event_loop.tasks import Task
 from rayrdma.replication.coroutines.frames import layout
-from rayrdma.replication.coroutines.frames.capture import find_obstacles, frame_pieces
+from rayrdma.replication.coroutines.frames.capture import find_obstacles, frame_pieces, lost_variable
 from rayrdma.replication.coroutines.image import (
     Image,
     attribute_digests,
@@ -43,7 +43,7 @@ from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.load_check import checked_pickle
 from rayrdma.replication.serde.refusals import collecting_losses, report_loss
 from rayrdma.replication.serde.state import portable_pieces
-from rayrdma.replication.serde.values import are_acceptable, check_copyable, load_snapshot
+from rayrdma.replication.serde.values import check_copyable, load_snapshot, may_block_tasks
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.background_copy import (
     MIN_BACKGROUND_BYTES,
@@ -185,11 +185,15 @@ class BaseLayer(CommandLayer):
             checked_pickle(self.value, self.pickled_state, load_aside)
         for kind, message in losses.items():
             report_loss(kind, message)
-        if isinstance(found, Image) and not are_acceptable(losses):
+        if isinstance(found, Image) and may_block_tasks(losses):
             # Such a task blocks a base like one whose arguments cannot be pickled, so the tail keeps the part.
             assert self.scheduler is not None
-            roots = [family[0] for family in self.scheduler.roots().values()]
-            if obstacles := {root: loss for root in roots if (loss := lost_argument(self.value, [root]))}:
+            obstacles = {}
+            for family in self.scheduler.roots().values():
+                copied = family if found.loop.has_frames else []  # an ordinary base creates the variables again
+                if loss := lost_argument(self.value, family[:1]) or lost_variable(self.value, copied):
+                    obstacles[family[0]] = loss
+            if obstacles:
                 self.obstacles = obstacles
                 return [*obstacles]
         return found

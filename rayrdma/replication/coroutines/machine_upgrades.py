@@ -20,6 +20,7 @@ from rayrdma.replication.coroutines.comparison import fingerprint, tasks_holding
 from rayrdma.replication.coroutines.event_loop.origins import Origin
 from rayrdma.replication.coroutines.event_loop.tasks import Task
 from rayrdma.replication.coroutines.frames import layout
+from rayrdma.replication.coroutines.frames.capture import lost_variable
 from rayrdma.replication.coroutines.image import (
     Image,
     attribute_digests,
@@ -46,8 +47,9 @@ from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.instance import load_state, pack_state
 from rayrdma.replication.serde.references import UNMADE_CALL
+from rayrdma.replication.serde.refusals import collecting_losses
 from rayrdma.replication.serde.state import portable_pieces
-from rayrdma.replication.serde.values import load
+from rayrdma.replication.serde.values import load, may_block_tasks
 from rayrdma.replication.state_machine.dry_run import pack_refusal
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_upgrade import check_pending_messages
@@ -67,11 +69,12 @@ class UpgradeLayer(BaseLayer):
     def try_upgrade(self, arguments: bytes, moment: Moment) -> int | bytes:
         if (scheduler := self.scheduler) is None:
             return super().try_upgrade(arguments, moment)
-        if loss := lost_argument(self.value, (family[0] for family in scheduler.roots().values())):
+        (version,), options = load(arguments)
+        loss = lost_argument(self.value, (family[0] for family in scheduler.roots().values()))
+        if loss := loss or (self._lost_variable(scheduler) if options else ""):
             return pack_refusal(
                 UsageError(f"nothing was upgraded, because a background task must finish or be cancelled first: {loss}")
             )
-        (version,), options = load(arguments)
         if options and scheduler.loop.tasks:
             # Each copy creates dozens of objects per coroutine, which would trigger several full collections.
             return without_collections(self._try_carrying_over, version, CarryOver(**options), moment)
@@ -79,6 +82,14 @@ class UpgradeLayer(BaseLayer):
         if isinstance(outcome, bytes) and scheduler.loop.tasks and layout.is_supported():
             return pack_refusal(CannotRunAgain(error_in(load(outcome)[0][0])))
         return outcome
+
+    def _lost_variable(self, scheduler: Scheduler) -> str:
+        """Return what the frames would lose if they were carried over, with the remedy; empty if nothing."""
+        if not (scheduler.loop.tasks and layout.is_supported()):
+            return ""
+        with collecting_losses() as losses, suppress(Exception):  # the upgrade itself explains such an error
+            without_collections(self._capture_frames)
+        return lost_variable(self.value, scheduler.loop.tasks.values()) if may_block_tasks(losses) else ""
 
     def _upgrade(self, version: bytes, **options: Any) -> None:
         if options and self.scheduler is not None and self.scheduler.loop.tasks:

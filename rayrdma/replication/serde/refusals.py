@@ -31,6 +31,10 @@ class LosesDetail(CannotKeep):
     """
 
 
+class Leak(str):
+    """A kind of loss by which a copy would store a credential. No base may have one in a task."""
+
+
 _losses: dict[str, str] = per_process(dict)
 """The message for each kind of loss that this process has met, the oldest first."""
 _collected: ContextVar[dict[str, str]] = ContextVar("the losses of the state that is copied")
@@ -93,6 +97,11 @@ def report_loss(kind: str, message: str) -> None:
     """
     _losses.setdefault(kind, message)
     warn_safely(message)
+
+
+def first_new_loss(losses: dict[str, str]) -> str:
+    """Return the message of the first loss of a kind that has not been reported; empty if there is none."""
+    return next((message for kind, message in losses.items() if kind not in _losses), "")
 
 
 def watch_losses() -> Callable[[], None]:

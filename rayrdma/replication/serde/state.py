@@ -41,7 +41,7 @@ from rayrdma.replication.serde.paths import path_to
 from rayrdma.replication.serde.pickling import CloudPickler, Pickler, is_ordinary
 from rayrdma.replication.serde.plain_data import is_of_library
 from rayrdma.replication.serde.references import TASK_CHECKS
-from rayrdma.replication.serde.refusals import CannotKeep, LosesDetail, report_lost_part
+from rayrdma.replication.serde.refusals import CannotKeep, Leak, LosesDetail, report_lost_part
 from rayrdma.replication.serde.registered import has_serializer
 from rayrdma.replication.serde.sentinels import (
     Name,
@@ -160,7 +160,7 @@ class _Pass(dict[type, Reducer | None]):
         if kind in DISARMED_CLASSES:
             self.ordinary.discard(kind)
             reducer = partial(reduce_disarmed, reducer)
-        elif _has_own_finalizer(kind) and not deletes_files_when_collected(kind):
+        elif has_own_finalizer(kind) and not deletes_files_when_collected(kind):
             self.ordinary.discard(kind)
             reducer = partial(self._note_finalizer, reducer)
         for check in filter(None, (each(kind) for each in TASK_CHECKS)):
@@ -183,7 +183,7 @@ class _Pass(dict[type, Reducer | None]):
         # The pickle of a script's state also has its class, whose tasks are checked when it is stored.
         problem = self.instance is not None and check(part)
         if problem and (part is self.instance or all(each is not part for each in shipped_parts(self.actor_class))):
-            self.losses.setdefault(problem, part)
+            self.losses.setdefault(Leak(problem), part)
         return NotImplemented if reducer is None else reducer(part)
 
     def _reduce_part(self, reducer: Reducer, part: Any) -> Any:
@@ -262,7 +262,7 @@ class _Pass(dict[type, Reducer | None]):
         return with_attributes(part.__reduce_ex__(pickle.HIGHEST_PROTOCOL), added)
 
 
-def _has_own_finalizer(kind: type) -> bool:
+def has_own_finalizer(kind: type) -> bool:
     """Return whether the user has written a class's ``__del__``. A subclass of ``StringIO`` only inherits one."""
     return any("__del__" in vars(base) and not is_of_library(base) for base in kind.__mro__)
 

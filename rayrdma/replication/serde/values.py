@@ -35,7 +35,7 @@ from rayrdma.replication.serde.payloads import mentions
 from rayrdma.replication.serde.pickling import Pickler, Reducers, dumps, load_keeping_classes, recreate_exception
 from rayrdma.replication.serde.records import RecordUnpickler, fill_fields, is_primitive
 from rayrdma.replication.serde.references import RECEIVER
-from rayrdma.replication.serde.refusals import CannotKeep, collecting_losses, is_tolerated, report_loss
+from rayrdma.replication.serde.refusals import CannotKeep, Leak, collecting_losses, is_tolerated, report_loss
 from rayrdma.replication.serde.script_classes import CLASS_BY_VALUE, ReceivingUnpickler
 from rayrdma.replication.serde.state import PICKLERS, NewPickler, portable_pieces
 from rayrdma.replication.serde.state_parts import reducer_for
@@ -190,11 +190,17 @@ def are_acceptable(losses: Collection[str]) -> bool:
     return _lasting_losses.issuperset(losses) or is_tolerated()
 
 
+def may_block_tasks(losses: Collection[str]) -> bool:
+    """Return whether `find_lost_part` may object to one of these kinds of loss."""
+    return not are_acceptable(losses) or (not is_tolerated() and Leak in map(type, losses))
+
+
 def find_lost_part(value: Any) -> str:
-    """Return the message with which `refusing_losses` refuses a copy of ``value``; empty if it does not."""
+    """Return why a task's value must not be copied: it has a credential, or `refusing_losses` refuses it."""
     with collecting_losses() as losses, suppress(Exception), loading_into(ReplicatedLoop()):
         _copy_of(value)
-    return _first_refused(value, losses)
+    leaks = (message for kind, message in losses.items() if type(kind) is Leak and not is_tolerated())
+    return next(leaks, "") or _first_refused(value, losses)
 
 
 def _first_refused(value: Any, losses: dict[str, str]) -> str:

@@ -21,6 +21,7 @@ import pandas as pd
 import pytest
 
 import rayrdma
+from rayrdma.actors.replicated.watch.leftovers import Leftovers
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.instance import load_state, pack_initial_state, pack_state
 from rayrdma.replication.serde.refusals import tolerating_resources
@@ -315,6 +316,13 @@ class Keeper:
         return len(self.calls), self.connection._sent, getattr(self.part, "alive", None)
 
 
+@pytest.fixture
+def unwatched(monkeypatch):
+    """Let a call that is not due add a finalizer, as an earlier release did."""
+    monkeypatch.setattr(Leftovers, "begin", lambda _: None)
+    monkeypatch.setattr(Leftovers, "end", lambda _: "")
+
+
 FAULTS = {"reduce": "__reduce__ omits it", "finalize": "weakref.finalize of a", "del": "Link.__del__ runs"}
 
 
@@ -338,6 +346,7 @@ def test_a_checked_call_that_adds_a_finalizer_or_an_omitted_value_is_refused(fau
 @pytest.mark.filterwarnings("ignore:.*is not copied faithfully")
 @pytest.mark.parametrize("pool", [None, "pool"])
 @pytest.mark.parametrize(("fault", "kept"), [("reduce", (6, 1, None)), ("finalize", (6, 0, True))])
+@pytest.mark.usefixtures("unwatched")
 def test_no_snapshot_drops_what_an_unchecked_call_has_added(fault, kept, pool):
     with SimulatedCluster() as cluster:
         keeper = rayrdma.replicated(Keeper).options(name="keeper", pool=pool).remote()
@@ -354,15 +363,17 @@ def test_no_snapshot_drops_what_an_unchecked_call_has_added(fault, kept, pool):
 
 @pytest.mark.filterwarnings("ignore:.*is not copied faithfully")
 @pytest.mark.parametrize("pool", [None, "pool"])
-def test_a_stored_state_with_a_finalizer_takes_writes(pool):
+def test_a_stored_state_with_a_finalizer_takes_writes(pool, unwatched, monkeypatch):
     with SimulatedCluster() as cluster:
         keeper = rayrdma.replicated(Keeper).options(name="keeper", pool=pool).remote()
         for each in [""] * 5 + ["del"]:
             keeper.act(each)
+        monkeypatch.undo()
         cluster.restart()
+        keeper.act()
         keeper.note()  # the leader checks this call
         keeper.act()
-        assert keeper.look()[0] == 8
+        assert keeper.look()[0] == 9
 
 
 REQUEST = contextvars.ContextVar("request", default="")
@@ -392,6 +403,7 @@ class BusyKeeper(Keeper):
 @pytest.mark.parametrize(
     ("fault", "kept"), [("", (6, 0, None)), ("reduce", (6, 1, None)), ("finalize", (6, 0, True)), ("del", (6, 0, None))]
 )
+@pytest.mark.usefixtures("unwatched")
 def test_no_snapshot_of_a_state_with_tasks_drops_anything(fault, kept):
     with SimulatedCluster() as cluster:
         keeper = rayrdma.replicated(BusyKeeper).options(name="keeper").remote()
@@ -433,6 +445,7 @@ class NewSender(Sender):
 @pytest.mark.parametrize(
     ("fault", "kept"), [("reduce", (1, 1, None)), ("finalize", (1, 0, True)), ("del", (1, 0, None))]
 )
+@pytest.mark.usefixtures("unwatched")
 def test_no_snapshot_drops_a_part_of_a_tasks_arguments(fault, kept):
     with SimulatedCluster() as cluster:
         sender = rayrdma.replicated(Sender).options(name="sender").remote()

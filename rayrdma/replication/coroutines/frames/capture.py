@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Any
 
@@ -20,8 +20,10 @@ from rayrdma.replication.coroutines.frames.pickler import (
 )
 from rayrdma.replication.coroutines.frames.set_order import variable_names
 from rayrdma.replication.serde.awaitables import WithTasks, attributes_of
+from rayrdma.replication.serde.digest import MARSHAL_TYPES
 from rayrdma.replication.serde.refusals import CannotKeep
 from rayrdma.replication.serde.state import state_pieces, trial_pickler
+from rayrdma.replication.serde.values import find_lost_part
 
 DEFAULT_ADVICE = "do not keep it across an await, and use connections only in a @rayrdma.step"
 TASK_ATTRIBUTES = (
@@ -79,6 +81,17 @@ def find_obstacles(value: Any, loop: ReplicatedLoop) -> dict[int, str]:
                 obstacles[number] = f"{name} cannot be copied ({error}); {advice}"
                 break
     return obstacles
+
+
+def lost_variable(value: Any, tasks: Iterable[Task]) -> str:
+    """Return which variable of some tasks has a part that its copy would lack, with the remedy; empty if none has."""
+    seen = {id(value)}
+    for name, part in (each for task in tasks for each in _named_parts(task.coroutine, set())):
+        if type(part) not in MARSHAL_TYPES and id(part) not in seen:
+            seen.add(id(part))
+            if loss := find_lost_part(part):
+                return f"in {name}, {loss}"
+    return ""
 
 
 def _named_parts(owner: Any, seen: set[int]) -> Iterator[tuple[str, Any]]:

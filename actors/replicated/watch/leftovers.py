@@ -1,0 +1,122 @@
+"""Notices that a command may have left something in the state that its copies would not keep, at any size.
+
+Those are a ``weakref.finalize``, an object with ``__del__``, and a Ray task with a credential. Each has a sign that
+costs next to nothing. Only if there is one, the state is searched.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from itertools import takewhile
+from sys import getrefcount
+from types import FrameType, ModuleType
+from typing import Any
+from weakref import finalize, ref
+
+from rayrdma.model.source_location import is_library_file
+from rayrdma.replication.serde.conversion import refers_to
+from rayrdma.replication.serde.finalizers import DISARMED_CLASSES
+from rayrdma.replication.serde.plain_data import is_of_library
+from rayrdma.replication.serde.references import TASK_CHECKS
+from rayrdma.replication.serde.refusals import collecting_losses, first_new_loss
+from rayrdma.replication.serde.state import has_own_finalizer, portable_pieces
+from rayrdma.replication.state_machine.context import current_context
+
+CREATE_TASK_DEFINITIONS = "options", "_make_remote"
+"""The functions of Ray that return a task or an actor's class with other options."""
+FINALIZER_ADVICE = "which would never run after a restart; clean up in a method or in __ray_shutdown__ instead"
+_REGISTRY: dict[finalize[Any, Any], Any] = vars(finalize)["_registry"]
+"""The finalizers that have yet to run, the oldest first."""
+
+
+def newest_finalizer() -> int:
+    """Return the serial number of the newest ``weakref.finalize`` that has yet to run, or -1."""
+    try:
+        return int(next(reversed(_REGISTRY.values())).index) if _REGISTRY else -1
+    except (RuntimeError, StopIteration):  # another thread has just changed the registry
+        return newest_finalizer()
+
+
+def cancel_finalizers(after: int, instances: list[Any]) -> str:
+    """Cancel the user's newer finalizers of parts of these instances. Return the class name of such a part, if any."""
+    name = ""
+    for finalizer, _ in takewhile(lambda each: each[1].index > after, reversed(_REGISTRY.copy().items())):
+        owner, callback, *_ = finalizer.peek() or (None, None)
+        kind: type = type(owner)
+        code = getattr(callback, "__code__", None)
+        # A library's finalizer of its own object frees what belongs to that copy.
+        if not is_of_library(kind) or (code is not None and not is_library_file(code.co_filename)):
+            with suppress(Exception):  # a state that cannot be pickled is refused for that
+                if any(owner is each or refers_to(each, owner) for each in instances):
+                    finalizer.detach()
+                    name = kind.__name__
+    return name
+
+
+class Leftovers:
+    """The signs in the commands of one class of actors."""
+
+    def __init__(self, cls: type) -> None:
+        self._cls = cls
+        self._instances: dict[int, Any] = {}  # the actors that the command has called
+        self._newest = -1
+        self._definitions: list[ref[Any]] = []
+        # Each instance refers to its class, so this counts them, even those that no Python code has created.
+        self._references: dict[type, int] = {}
+        self._seen_modules: set[int] = set()
+
+    def begin(self) -> None:
+        """Record that a function of the running actor is about to be called."""
+        if not self._instances:
+            self._newest = newest_finalizer()
+            if self._references:  # the command's arguments exist already, so the earlier count may be the right one
+                self._references = {kind: min(count, self._references[kind]) for kind, count in self._count().items()}
+        if (context := current_context(None)) is not None:
+            self._instances[id(context.value)] = context.value
+
+    def _count(self) -> dict[type, int]:
+        counts = [getrefcount(kind) for kind in self._references]
+        return dict(zip(self._references, counts, strict=True))
+
+    def add_classes(self, frame: FrameType) -> None:
+        """Count the instances of the classes with ``__del__`` that a function's module knows, or that it sets up."""
+        known = []
+        if id(frame.f_globals) not in self._seen_modules:
+            self._seen_modules.add(id(frame.f_globals))
+            known = [*frame.f_globals.values()]
+            modules = [each for each in known if type(each) is ModuleType]
+            for namespace in map(vars, modules):
+                known += [] if is_library_file(str(namespace.get("__file__") or "")) else [*namespace.values()]
+        if frame.f_code.co_name == "__init__":
+            known.append(type(frame.f_locals.get("self")))
+        classes = (each for each in known if issubclass(type(each), type) and each not in self._references)
+        new = [each for each in classes if has_own_finalizer(each) and each not in (self._cls, *DISARMED_CLASSES)]
+        self._references |= dict.fromkeys(new, 0)  # the command may have created an instance already
+        # This reports what the state holds already, as a stored one may, so that the command is not blamed for it.
+        for instance in self._instances.values() if new else ():
+            with suppress(Exception):
+                portable_pieces(instance)
+
+    def add_task_definition(self, definition: Any) -> None:
+        """Watch a result of one of `CREATE_TASK_DEFINITIONS`."""
+        if any(check(definition) for check in (each(type(definition)) for each in TASK_CHECKS) if check):
+            self._definitions.append(ref(definition))
+
+    def end(self) -> str:
+        """End a command. Return what it has left, as the object of "it changes" with the remedy; empty if nothing."""
+        instances, self._instances = self._instances, {}
+        if newest_finalizer() > self._newest and (owner := cancel_finalizers(self._newest, [*instances.values()])):
+            return f"its process with a weakref.finalize of a {owner}, {FINALIZER_ADVICE}"
+        if not (self._definitions or self._references):
+            return ""
+        definitions, before = self._definitions, [*self._references.values()]
+        self._definitions, counts = [], [*self._count().values()]
+        if any(each() is not None for each in definitions) or any(map(int.__gt__, counts, before)):
+            with collecting_losses() as losses, suppress(Exception):
+                for instance in instances.values():
+                    portable_pieces(instance)
+            if loss := first_new_loss(losses):
+                return f"the state so that {loss}"
+            counts = [*self._count().values()]  # pickling fills caches with classes
+        self._references = dict(zip(self._references, counts, strict=True))
+        return ""

@@ -1,0 +1,163 @@
+"""What copies of a state would not keep is refused on any call, and no snapshot drops it from a task's variables."""
+
+import asyncio
+import functools
+import tempfile
+import weakref
+
+import pytest
+import ray
+
+import rayrdma
+from rayrdma.actors.replicated.watch import leftovers
+from rayrdma.replication.coroutines.machine_bases import BaseLayer
+from rayrdma.testing import SimulatedCluster
+
+pytestmark = pytest.mark.filterwarnings("ignore:.*is not copied faithfully")
+SECRET = "top-secret-value"
+
+
+class Part:
+    pass
+
+
+class Link:
+    def __del__(self):
+        pass
+
+
+class Connection:
+    def __init__(self):
+        self._sent = 0
+
+    def close(self):
+        pass
+
+    def __reduce__(self):
+        return Connection, ()
+
+
+def work():
+    pass
+
+
+def with_key(value):
+    return {"runtime_env": {"env_vars": {"API_KEY": value[::-1]}}}
+
+
+@functools.cache
+def cached_part():
+    weakref.finalize(part := Part(), int)
+    return part
+
+
+class Keeper:
+    def __init__(self, finalizes=False):
+        self.calls, self.part, self.task = 0, Part(), ray.remote(work)
+        if finalizes:
+            weakref.finalize(self.part, int)
+
+    def act(self, how="", given=None):
+        self.calls += 1
+        if how == "finalize":
+            weakref.finalize(self.part, int)
+        elif how == "finalize self":
+            weakref.finalize(self, int)
+        elif how == "del":
+            self.part = Link()
+        elif how == "argument":
+            self.part = given
+        elif how == "options":
+            self.task = self.task.options(**with_key(SECRET))
+        elif how == "decorator":
+            self.task = ray.remote(**with_key(SECRET))(work)
+        elif how == "temporary":
+            weakref.finalize(Part(), int)
+            Link()
+            cached_part()
+            self.task.options(**with_key(SECRET))
+        elif how == "directory":
+            tempfile.TemporaryDirectory().cleanup()
+        return self.calls
+
+
+FAULTS = {
+    **dict.fromkeys(("finalize", "finalize self"), "weakref.finalize of a"),
+    **dict.fromkeys(("del", "argument"), r"Link\.__del__ runs"),
+    **dict.fromkeys(("options", "decorator"), "env_vars have API_KEY"),
+}
+
+
+@pytest.mark.parametrize("pool", [None, "pool"])
+@pytest.mark.parametrize("how", FAULTS)
+def test_a_call_that_is_not_due_is_refused(how, pool):
+    with SimulatedCluster():
+        keeper = rayrdma.replicated(Keeper).options(name="keeper", pool=pool).remote()
+        for _ in range(5):
+            keeper.act()
+        for _ in range(2):
+            with pytest.raises(rayrdma.UsageError, match=FAULTS[how]):
+                keeper.act(how, Link() if how == "argument" else None)
+        assert keeper.act() == 6
+
+
+def test_a_constructor_cannot_register_a_finalizer():
+    with (
+        SimulatedCluster(),
+        pytest.raises(rayrdma.UsageError, match=r"__init__ registers a weakref\.finalize"),
+    ):
+        rayrdma.replicated(Keeper).remote(True)
+
+
+def test_temporary_objects_are_allowed_and_cause_no_searches(monkeypatch):
+    searches = []
+    monkeypatch.setattr(leftovers, "portable_pieces", searches.append)
+    with SimulatedCluster():
+        keeper = rayrdma.replicated(Keeper).remote()
+        for calls in range(1, 64):
+            assert keeper.act("temporary") == calls
+        assert len(searches) < 12
+        assert keeper.act("directory") == 64
+
+
+class Sender:
+    def __init__(self):
+        self.wake, self.rounds = asyncio.Queue(), 0
+
+    async def start(self, how):
+        self.task = asyncio.create_task(self.send(how))
+
+    async def send(self, how):
+        connection = Connection()
+        task = ray.remote(**with_key(SECRET))(work) if how == "credential" else None
+        while await self.wake.get():
+            connection._sent += 1
+        return connection._sent, task is None
+
+    async def poke(self, again=True):
+        self.wake.put_nowait(again)
+        return None if again else await self.task
+
+
+class NewSender(Sender):
+    async def send(self, how):
+        pass
+
+
+@pytest.mark.parametrize("how", ["omitted", "credential"])
+def test_no_snapshot_or_upgrade_drops_a_part_of_a_tasks_variable_or_stores_a_credential(how, monkeypatch):
+    bases, find = [], BaseLayer._find_base
+    monkeypatch.setattr(BaseLayer, "_find_base", lambda *args, **kw: bases.append(find(*args, **kw)) or bases[-1])
+    pokes = 3 if how == "omitted" else 0
+    with SimulatedCluster() as cluster:
+        sender = rayrdma.replicated(Sender).options(name="sender").remote()
+        sender.start(how)
+        for _ in range(pokes):
+            sender.poke()
+        for _ in range(2):
+            cluster.advance(600)
+            cluster.restart()
+        with pytest.raises(rayrdma.UsageError, match=r"nothing was upgraded.* in the variable"):
+            sender.upgrade(rayrdma.replicated(NewSender), let_finish=True)
+        assert sender.poke(False) == (pokes, how == "omitted")
+    assert not any(SECRET[::-1].encode() in getattr(base, "state", b"") for base in bases)
