@@ -197,7 +197,8 @@ def _is_certain(write: _Write, variables: Any, instance: Any) -> bool:
         return False
     for name in write.target[1:]:
         if name != _ITEM:
-            if pickles_itself(type(part)):  # it may leave out a cache, which a read may fill
+            kind: type = type(part)
+            if pickles_itself(kind):  # it may leave out a cache, which a read may fill
                 return False
             part = attributes_of(part).get(name, _MISSING)
         elif isinstance(part, dict | list | tuple | deque):
