@@ -35,6 +35,7 @@ from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.consensus.interface import SETTLE, StateTooLarge
 from rayrdma.replication.coroutines.protocol import StateNotCopyable
+from rayrdma.replication.executor.commands import HAS_EFFECT
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.serde.calls import error_in, pack
@@ -270,9 +271,11 @@ class CallSettler:
         refusal = self._log(batch)
         if refusal is None:
             return []
-        if len(batch) > 1:
+        # A search for the answer at fault would repeat the I/O of the code that they have resumed.
+        is_final = getattr(refusal, HAS_EFFECT, False) and not isinstance(refusal, StateTooLarge | StateNotCopyable)
+        if len(batch) > 1 and not is_final:
             return [error for key, answer in batch.items() for error in self._settle({key: answer})]
-        ((key, answer),) = batch.items()
+        key, answer = next(iter(batch.items()))
         if isinstance(refusal, StateTooLarge) and len(answer) <= self._state_bytes(key[0]):
             self._without_room[key] = refusal
             return []

@@ -392,6 +392,11 @@ class ProfileHook:
                 self._inspect(self._add_variables, names, frame)
             self._entered = entered
 
+    def has_changed(self) -> bool:
+        """Undo the command's changes so far, and return whether `undo_changes` will report one."""
+        self._change = self.undo_changes()
+        return bool(self._change)
+
     def undo_changes(self) -> str:
         """End a command. Undo what it has changed outside the instance, and return the first change with its remedy."""
         while self._leftovers:

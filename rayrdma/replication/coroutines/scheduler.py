@@ -338,10 +338,22 @@ class Scheduler:
             if tick.due_ns:
                 self._start_parked()
             loop.run_until_idle()
-            has_effect, now = self._machine.execution.effect, max(moment.time_ns, moment.clock_ns) / 1e9
-            for owners in loop.fire_timers(now, {*tick.skip}) if tick.due_ns else ():
-                if not has_effect and (has_effect := self._machine.execution.effect):
-                    self.with_effect = owners
+            if tick.due_ns:
+                is_last = partial(self._ends_tick, bool(self._machine.execution.effect))
+                loop.fire_timers(max(moment.time_ns, moment.clock_ns) / 1e9, {*tick.skip}, is_last)
+
+    def _ends_tick(self, had_effect: bool, owners: list[Task]) -> bool:
+        """Return whether the leader's tick ends with these timers, so that a refusal undoes no other task's I/O.
+
+        Nobody replays such a tick: one with an effect logs the state, and one with a change outside is refused (E8).
+        """
+        execution = self._machine.execution
+        if execution.watch is None or execution.is_replay:
+            return False
+        has_changed = execution.watch.has_changed()
+        if execution.effect and not had_effect:
+            self.with_effect = owners
+        return has_changed or bool(execution.effect)
 
     def _start_parked(self) -> None:
         if self.loop.parked:

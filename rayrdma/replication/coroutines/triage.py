@@ -3,6 +3,8 @@
 After a refusal, the timers fire one task at a time, the earliest first. Each tick that passes doubles that number, so a
 few tasks at fault among many cost few ticks. A task whose own tick is refused is cancelled if its code is at fault.
 Otherwise, as at the size limit, it is *delayed*: its timers stay due, and fire once there is room.
+
+A tick ends with the first timers that do I/O. If it is refused, their tasks are cancelled without a search.
 """
 
 from __future__ import annotations
@@ -34,12 +36,14 @@ class Refusal(NamedTuple):
         duration_ns: how long the tick and its rollback have taken.
         is_fault: whether the code that ran is at fault, so that waiting would not help.
         growth_bytes: how much the tick would have added, if it was refused at the size limit.
+        acting: the numbers of the tasks whose timers have done I/O in it, with which the tick has ended.
     """
 
     reason: str
     duration_ns: int
     is_fault: bool = False
     growth_bytes: float = math.inf
+    acting: tuple[int, ...] = ()
 
 
 class Delay(NamedTuple):
@@ -118,7 +122,9 @@ class TimerTriage:
         fired = (due.keys() & tick.only if tick.only else due.keys() - tick.skip) - {READY}
         # The tasks that need no timer are tried first, and are then taken to be innocent.
         may_be_ready_tasks = READY in due and not tick.only
-        if len(fired) > 1 or (fired and may_be_ready_tasks):
+        if refusal.is_fault and refusal.acting:  # a search among them would repeat their I/O
+            fired = {*refusal.acting}
+        elif len(fired) > 1 or (fired and may_be_ready_tasks):
             self._batch = 0 if may_be_ready_tasks else 1
             return []
         self._batch = 1

@@ -65,6 +65,7 @@ class CoroutineExecutor(StandAloneExecutor):
         super().__init__(machine, max_sessions, memories, cache_bytes, eviction_slots, host)
         self._finished: tuple[object, int] = None, 0  # the scheduler and its counter at the last call of `touched`
         self._ticks = 0
+        self._acting: tuple[int, ...] = ()  # the latest tick's `Scheduler.with_effect`, which a rollback discards
         self._awaits_verdicts = False  # whether this term has yet to end the tasks that have stopped earlier leaders
         self._size_before = self._growth_bytes = 0  # of the latest command that was checked
         self._back_pressure = BackPressure()
@@ -170,7 +171,7 @@ class CoroutineExecutor(StandAloneExecutor):
         if isinstance(error, StateTooLarge):
             return Refusal(str(error), duration_ns, growth_bytes=self._growth_bytes)
         is_fault = isinstance(error, UsageError) and not isinstance(error, StateNotCopyable)
-        return Refusal(str(error), duration_ns, is_fault)
+        return Refusal(str(error), duration_ns, is_fault, acting=self._acting)
 
     def savepoint(
         self, info: MethodInfo, actors: Actors, command: Call, by_state: bool, is_sampled: bool
@@ -274,6 +275,7 @@ class CoroutineExecutor(StandAloneExecutor):
             result = StandAloneExecutor.run(self, command)
         finally:
             loop.watcher = None
+        self._acting = tuple(task.number for task in scheduler.with_effect)
         self.size += max(0, scheduler.table.named.size - before)  # no sample predicts which command ends a workflow
         return result
 
@@ -373,6 +375,13 @@ class CoroutineExecutor(StandAloneExecutor):
             self._undo_last_command()
             raise refused
         return False
+
+    def _undo(self, info: MethodInfo, savepoint: Savepoint[Any] | None) -> bool:
+        # A restart would lose the planner's verdict, and the next leader would run the refused tasks again.
+        if savepoint is None and info.method == TICK:
+            self._undo_last_command()
+            return True
+        return super()._undo(info, savepoint)
 
     def _undo_last_command(self) -> None:
         self.machine.undo_last_command()

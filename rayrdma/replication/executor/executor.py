@@ -66,6 +66,7 @@ from rayrdma.replication.coroutines.planner import Planner
 from rayrdma.replication.executor.auditor import NO_FINDINGS, Auditor, Host, StateDiverged
 from rayrdma.replication.executor.commands import (
     COSTLY_CHECK_BYTES,
+    HAS_EFFECT,
     NOT_EXECUTED,
     Actors,
     Attempt,
@@ -343,6 +344,7 @@ class Executor(Auditor):
                 savepoint.check(attempt.result)
         except Replaced as replacement:
             if has_done_io and replacement.error is not None:  # the caller must know that a retry repeats it
+                vars(replacement.error)[HAS_EFFECT] = bool(attempt.effect)
                 raise refusal_after_io(replacement.error) from None
             raise
 

@@ -88,6 +88,9 @@ class Watch(Protocol):
     def excuse(self, function: Callable[[], bytes]) -> bytes:
         """Call a blocking step, whose changes are not the method's."""
 
+    def has_changed(self) -> bool:
+        """Return whether `undo_changes` will report a change. None of the user's functions may be running."""
+
     def undo_changes(self) -> str:
         """Undo what the command has changed outside the instance. Return the first change with its remedy, if any."""
 

@@ -195,13 +195,12 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
         elif not self._is_closed:  # the garbage collector has run between commands
             self.ready.append(asyncio.Handle(self.finalize_generator, (generator,), self, self.context.copy()))
 
-    def fire_timers(self, now: float, skipped: Container[int] = ()) -> Iterator[list[Task]]:
+    def fire_timers(self, now: float, skipped: Container[int], is_last: Callable[[list[Task]], bool]) -> None:
         """Fire the timers that are due, the earliest first. The loop becomes idle between different deadlines.
 
         Args:
             skipped: the numbers of the tasks whose timers must wait.
-        Yields:
-            The tasks whose timers have just fired.
+            is_last: gets the tasks whose timers have just fired, and returns whether the later timers must wait.
         """
         first_new, has_skipped, is_idle = self.next_number, False, not self.ready
         while (when := self.next_deadline) <= now and self._deadlines[0][1] < first_new:
@@ -215,7 +214,8 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
                     owners += [self.tasks[timer.owner]] if timer.owner in self.tasks else []
                     self.ready.append(self.timers.pop(timer.number))
             is_idle = self.run_until_idle()
-            yield owners
+            if is_last(owners):
+                break
         if has_skipped:  # put those timers back into the heap
             self.replace_timers(self.timers)
 

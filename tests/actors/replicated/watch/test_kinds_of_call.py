@@ -3,7 +3,9 @@
 import asyncio
 import os
 import queue
+import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 
 import pytest
 import ray
@@ -187,3 +189,58 @@ def test_an_item_is_put_in_a_queue_once(kind, monkeypatch):
         rayrdma.replicated(Sender).remote().put()
         cluster.advance(0.5)
         assert queue.older.qsize() == 1
+
+
+class Waiter(Shop):
+    async def act_at(self, deadline, *hows):
+        await asyncio.sleep(deadline - time.time())
+        for how in hows:
+            self.act(how)
+
+    async def act_after_task(self, hows):
+        await pause.remote()
+        for how in hows:
+            self.act(how)
+
+    async def act_after_tasks(self, *plans):
+        results = asyncio.gather(*map(self.act_after_task, plans), return_exceptions=True)
+        await asyncio.sleep(0.01)
+        time.sleep(5)  # so that the tasks' results arrive together
+        return await results
+
+    @rayrdma.read
+    def now(self):
+        return time.time()
+
+
+@ray.remote(num_cpus=0)
+def pause():
+    time.sleep(1)
+
+
+@pytest.mark.parametrize("earlier_calls", [0, 5])
+@pytest.mark.parametrize("plan", ["both", "both write", "write both", "keep write", "write keep write", "none both"])
+def test_a_refused_timer_repeats_no_effect_and_ends_no_other_call(plan, earlier_calls, file):
+    hows = {"both": [file.fileno(), "keep"], "write": [file.fileno()], "keep": ["keep"], "none": []}
+    with SimulatedCluster():
+        actor, steps = rayrdma.replicated(Waiter).remote(), plan.split()
+        for _ in range(earlier_calls):  # so that the next tick is not due
+            actor.act_at(actor.now() + 0.1)
+        deadline = actor.now() + 1
+        calls = [actor.act_at.remote(deadline + index * 1e-5, *hows[step]) for index, step in enumerate(steps)]
+        for step, waiting in zip(steps, calls, strict=True):
+            with pytest.raises(Exception, match="the global seen") if "keep" in hows[step] else nullcontext():
+                ray.get(waiting)
+        assert actor.count() == steps.count("write")
+    assert os.fstat(file.fileno()).st_size == steps.count("write") + steps.count("both")
+
+
+@pytest.mark.parametrize("earlier_calls", [0, 5])
+def test_results_that_are_refused_together_repeat_no_effect(earlier_calls, file):
+    with SimulatedCluster():
+        actor = rayrdma.replicated(Waiter).remote()
+        for _ in range(earlier_calls):
+            actor.act_after_tasks([])
+        errors = actor.act_after_tasks(*[[file.fileno(), "keep"]] * 8)
+    assert all("the global seen" in str(error) for error in errors)
+    assert os.fstat(file.fileno()).st_size == 8
