@@ -96,6 +96,8 @@ class ProfileHook:
         self._importing: list[tuple[Names, FrameType]] = []  # the functions of the command that may load a module
         self._entered: dict[Names, list[tuple[Variable, str]]] = {}  # with the results of `_add_variables`
         self._finished: set[int] = set()  # the ids of the functions that need no more attention in this call
+        # Those and the quiet ones, by a key that is quicker than ``id``, which calls the audit hook. It is not unique.
+        self._passed: dict[bytes, CodeType] = {}
         self._changes: Changes | None = None
         self._frames = FrameWatch()
         self._leftovers: dict[Leftovers, None] = {}  # those of the classes whose code the command has run
@@ -109,8 +111,8 @@ class ProfileHook:
             is_closed = verdicts.closed_call_tests[function.__func__]
             if is_closed is not None and is_closed(function.__self__, args):
                 return function(*args)
-        outer, outer_hook = (self._verdicts, self._skipped, self._finished), getprofile()
-        self._verdicts, self._skipped, self._finished = verdicts, None, set()
+        outer, outer_hook = (self._verdicts, self._skipped, self._finished, self._passed), getprofile()
+        self._verdicts, self._skipped, self._finished, self._passed = verdicts, None, set(), {}
         self._leftovers[verdicts.leftovers] = None
         verdicts.leftovers.begin()
         setprofile(self._hook)
@@ -120,7 +122,7 @@ class ProfileHook:
             own_hook, _ = map(_CALL, _GET_AND_REMOVE)
             if own_hook is not self._hook:
                 self._flag("loses the profile hook, so that nothing shows what else it does")
-            self._verdicts, self._skipped, self._finished = outer
+            self._verdicts, self._skipped, self._finished, self._passed = outer
             if outer_hook is not None:  # cProfile's hook is an object that cannot be called
                 setprofile(outer_hook) if callable(outer_hook) else outer_hook.enable()
 
@@ -130,23 +132,27 @@ class ProfileHook:
         return self._by_class.setdefault(cls, _Verdicts(cls))
 
     def _on_event(self, frame: FrameType, event: str, called: Any) -> None:
-        if event == "return":
+        if event == "call":
+            if self._skipped is None:
+                if self._frames.on_call:
+                    for handler in self._frames.on_call:
+                        self._inspect(handler, frame)
+                code, verdicts = frame.f_code, self._verdicts
+                if self._passed.get(code.co_linetable) is not code:
+                    if (key := id(code)) in verdicts.quiet_code or key in self._finished:
+                        self._passed[code.co_linetable] = code
+                    else:
+                        self._inspect(verdicts.handlers.get(key) or self._learn_function, frame)
+        elif event == "return":
             if frame is self._skipped:
                 self._skipped = None
                 if self._importing:
                     self._inspect(self._after_import)
             if frame in self._frames.on_return:
                 self._inspect(self._frames.leave, frame, called)
-        elif self._skipped is not None:
-            return
-        elif event == "call":
-            if self._frames.on_call:
-                for handler in self._frames.on_call:
-                    self._inspect(handler, frame)
-            if (key := id(frame.f_code)) not in self._verdicts.quiet_code and key not in self._finished:
-                self._inspect(self._verdicts.handlers.get(key) or self._learn_function, frame)
-        elif event == "c_call" and type(called.__self__) not in _QUIET_TYPES:  # noqa: SIM102
-            if called not in self._verdicts.quiet_functions:
+        elif event == "c_call" and self._skipped is None and (kind := type(called.__self__)) not in _QUIET_TYPES:
+            verdicts = self._verdicts
+            if called not in verdicts.quiet_functions and (kind, called.__name__) not in verdicts.quiet_methods:
                 self._inspect(self._on_builtin, frame, called)
 
     def _inspect(self, handler: Callable[..., object], *args: Any) -> None:
@@ -202,7 +208,7 @@ class ProfileHook:
     def _on_builtin(self, frame: FrameType, function: Any) -> None:
         verdicts, owner = self._verdicts, function.__self__
         caller = frame.f_globals.get("__name__", "")
-        if (type(owner), function.__name__) in verdicts.quiet_methods or str(caller).startswith("rayrdma."):
+        if str(caller).startswith("rayrdma."):
             return
         name = builtin_name(function)
         if name in _REPLACERS and self._is_for_method(frame):
@@ -352,6 +358,7 @@ class ProfileHook:
             verdicts.quiet_code.discard(id(code))
             verdicts.handlers.pop(id(code), None)
             self._finished.discard(id(code))
+            self._passed.clear()
 
     def _on_cache_miss(self, handler: Callable[[FrameType], object] | None, frame: FrameType) -> None:
         contents = self._verdicts.caches[frame.f_code]
