@@ -42,7 +42,8 @@ _UNKNOWN_PARTS = (
     *(f"pyarrow.{prefix}{name}" for name in ("json", "orc", "parquet", "s3fs", "gcsfs") for prefix in ("", "_")),
     *(f"pyarrow.lib.{name}" for name in ("OSFile", "MemoryMappedFile", "create_memory_map", "memory_map")),
     *("pyarrow.lib.input_stream", "pyarrow.lib.output_stream", "numpy.fromfile", "numpy.ndarray.tofile"),
-    *("torch.distributed.", "torch._C._distributed", "torch.serialization.save", "torch.serialization.load"),
+    *("torch.distributed.", "torch._C._distributed", "torch.serialization._legacy_"),  # that stores addresses
+    "torch.serialization._open_zipfile_writer_file.",
     *("torch.jit._serialization.", "torch.jit._script.RecursiveScriptModule.save"),
     *("sqlalchemy.engine.base.", "sqlalchemy.pool.", "sqlalchemy.orm.session.", "sqlalchemy.orm.scoping."),
     "sqlalchemy.ext.asyncio.",
