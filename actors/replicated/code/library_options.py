@@ -1,4 +1,4 @@
-"""Reads the options of Python and of popular libraries that a constructor may set for its process."""
+"""Reads the options of Python and of popular libraries that a constructor or a method may set for its process."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 
 from rayrdma.replication.serde.process_settings import Setting
 
-_REMEDY = "set it in the methods that need it"
+_REMEDY = "set it in each method that needs it, and restore it before the method returns or awaits"
 _ACCESSORS = {
     "the recursion limit": ("sys", "getrecursionlimit", "setrecursionlimit"),
     "the limit on an integer's digits": ("sys", "get_int_max_str_digits", "set_int_max_str_digits"),
@@ -24,26 +24,28 @@ _ACCESSORS = {
     "PyTorch's matmul precision": ("torch", "get_float32_matmul_precision", "set_float32_matmul_precision"),
 }
 """For each option, its module and the functions that get and set it."""
+OPTION_SETTERS = {*((module, setter) for module, _, setter in _ACCESSORS.values()), ("pandas", "set_option")}
+"""The package and the name of each function that sets one. A private function may have an underscore before either."""
 
 
-def read_options() -> dict[str, Setting]:
-    """Return the options of the libraries that this process has imported, by their names for a message."""
+def read_options(package: str = "") -> dict[str, Setting]:
+    """Return the options of one package or of all that this process has imported, by their names for a message."""
     options = {}
     for name, (module, *functions) in _ACCESSORS.items():
-        if module in sys.modules:
+        if module in sys.modules and package in ("", module):
             try:
                 getter, setter = attrgetter(*functions)(sys.modules[module])
                 value = getter()
             except (AttributeError, RuntimeError):  # another version, or another thread is importing it
                 continue
             options[name] = Setting(value, partial(_restore, setter, value), _REMEDY)
-    config = sys.modules.get("pandas._config.config")
+    config = sys.modules.get("pandas._config.config") if package in ("", "pandas") else None
     return options | dict(_pandas_options(getattr(config, "_global_config", {}), ""))
 
 
-def changed_options(before: dict[str, Setting]) -> dict[str, Setting]:
+def changed_options(before: dict[str, Setting], package: str = "") -> dict[str, Setting]:
     """Return those of the options that no longer have their values."""
-    now = read_options()
+    now = read_options(package)
     return {name: option for name, option in before.items() if now.get(name, option).value != option.value}
 
 

@@ -10,9 +10,11 @@ from contextvars import ContextVar
 from os import environ
 from typing import Any
 
+from rayrdma.actors.replicated.code.library_options import changed_options, read_options
 from rayrdma.actors.replicated.watch.known import Origin
 from rayrdma.actors.replicated.watch.named_values import Variable
 from rayrdma.actors.replicated.watch.outside_state import MAX_ALWAYS_COMPARED, MISSING, Contents, Place, is_cache
+from rayrdma.actors.replicated.watch.summaries import fingerprint
 from rayrdma.replication.serde.process_settings import Setting, changed_settings, read_settings
 
 _VARIABLE_REMEDY = "keep the value in self, load it with functools.cache, or put 'cache' in the name of a cache"
@@ -20,6 +22,9 @@ _CONTEXT_REMEDY = "keep the value in self, or reset the variable before the meth
 _RESET = object()
 _left_set: set[ContextVar[Any]] = set()
 """The variables that a refused call has set first. Only the token that it has dropped could unset them."""
+_left_changed: dict[tuple[int, frozenset[int]], Any] = {}
+"""The values whose change could not be undone, by their id and the lines that have named them. A retry of
+``ARRAY[0] = 1`` changes nothing in this process, but must be refused again."""
 
 
 class Changes:
@@ -33,6 +38,10 @@ class Changes:
         self._flag = flag
         self._variables: dict[tuple[int, str], tuple[Place, Any]] = {}
         self._labels: dict[Contents, str] = {}
+        self._named: dict[tuple[int, frozenset[int]], tuple[Contents, str]] = {}  # by the keys of `_left_changed`
+        self._fingerprints: dict[int, tuple[Contents, str, Any, object]] = {}  # by the id of the part
+        self._options: dict[str, dict[str, Setting]] = {}  # by package
+        self.may_view_tensor = False
         self._compared: set[Contents] = set()  # of the others, only the signs are compared
         self.released: list[Contents] = []  # those to compare as soon as a function starts that may store
         self.own_queues: list[Callable[[], object]] = []  # weak references to those that the command has created
@@ -46,6 +55,7 @@ class Changes:
 
     def add_contents(self, contents: Contents, variable: Variable, is_new: bool) -> None:
         """Watch a variable's value. Unless its record is new, a read or another thread may have changed it since."""
+        self._named[id(contents.value), variable.lines] = contents, variable.place.label
         if contents not in self._labels:
             self._labels[contents] = variable.place.label
             if not (is_new or contents.has_same_signs()):
@@ -59,6 +69,21 @@ class Changes:
             self._compare(contents, is_new)
         elif is_released:
             self.released.append(contents)
+
+    def add_stored_objects(self, contents: Contents, variable: Variable) -> None:
+        """Record the libraries' objects in a value in full. The user's code stores into it, so a change is no cache."""
+        self._named[id(contents.value), variable.lines] = contents, variable.place.label
+        self._add_fingerprints(contents, variable.place.label, contents.opaque + contents.tensors)
+
+    def _add_fingerprints(self, contents: Contents, label: str, parts: list[Any]) -> None:
+        for part in parts:
+            if id(part) not in self._fingerprints:
+                self._fingerprints[id(part)] = contents, label, part, fingerprint(part)
+
+    def add_viewed_tensors(self) -> None:
+        """Record the tensors in full, if the command may store into a view that does not count its changes."""
+        for contents, label in self._labels.items() if self.may_view_tensor and self._may_store else ():
+            self._add_fingerprints(contents, label, contents.tensors)
 
     def expect_store(self) -> None:
         """Note that a function starts which may change whatever it gets hold of."""
@@ -103,11 +128,18 @@ class Changes:
         """Record the settings of the process, because one may be about to change."""
         self._settings = self._settings or (read_settings(), dict(environ))
 
+    def add_options(self, package: str) -> None:
+        """Record the options of a package, for the same reason."""
+        if package not in self._options:
+            self._options[package] = read_options(package)
+
     def undo(self) -> str:
         """Undo the changes, and return the first with its remedy."""
         if self.own_queues and any(each() is not None for each in self.own_queues):
             self._flag("leaves a queue, which another thread may read")
         changes = self._undo_settings() if self._settings else []
+        for package, options in self._options.items():
+            changes += _restore(changed_options(options, package))
         for label in self._undo_variables():
             changes.append(f"{label}, which is not replicated; {_VARIABLE_REMEDY}")
         if self._context_variables:
@@ -126,9 +158,20 @@ class Changes:
         for contents, label in self._labels.items():
             if not (contents.has_same_signs() and (contents not in self._compared or contents.has_same_items())):
                 changed += [label] * contents.users.has_changed(undoes=True)
+                if not contents.users.has_same_checksums():
+                    self._leave_changed(contents)
                 if contents.libraries.has_changed(undoes=False):
                     self._flag(f"changes a library's object in {label}")
+        for contents, label, part, before in self._fingerprints.values():
+            if fingerprint(part) != before:
+                changed.append(label)
+                self._leave_changed(contents)
+        if _left_changed:
+            changed += [label for key, (_, label) in self._named.items() if key in _left_changed]
         return changed
+
+    def _leave_changed(self, contents: Contents) -> None:
+        _left_changed.update({key: each.value for key, (each, _) in self._named.items() if each is contents})
 
     def _undo_context_variables(self) -> list[str]:
         changes = []
@@ -141,12 +184,15 @@ class Changes:
     def _undo_settings(self) -> list[str]:
         assert self._settings is not None
         settings, environment = self._settings
-        changes = []
-        for name, setting in changed_settings(settings).items():
-            setting.restore()
-            changes.append(f"{name}, which is not replicated; {setting.remedy}")
+        changes = _restore(changed_settings(settings))
         for name in sorted({*environment, *environ}):
             if (before := environment.get(name)) != environ.get(name):
                 environ.pop(name) if before is None else environ.update({name: before})
                 changes.append("os.environ, which is not replicated; set the variable in the actor's runtime_env")
         return changes
+
+
+def _restore(changed: dict[str, Setting]) -> list[str]:
+    for setting in changed.values():
+        setting.restore()
+    return [f"{name}, which is not replicated; {setting.remedy}" for name, setting in changed.items()]

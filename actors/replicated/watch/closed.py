@@ -13,6 +13,7 @@ from types import FunctionType
 from typing import Any
 
 from rayrdma.actors.replicated.watch.outside_state import ATOMS
+from rayrdma.actors.replicated.watch.process_values import is_set_per_process
 from rayrdma.actors.replicated.watch.uses import names_in
 
 _INSTRUCTIONS = (
@@ -59,6 +60,8 @@ def _find_test(cls: type, function: Any) -> ClosedCallTest | None:
     named = {step.argval for step in steps if step.opname == "LOAD_GLOBAL"}
     constants = {name for name in named if name in namespace or name not in _BUILTINS}
     if any(type(getattr(builtins, name)) is FunctionType for name in named - constants):  # somebody has patched it
+        return None
+    if any(is_set_per_process(namespace, name) for name in constants):
         return None
 
     def is_closed(instance: Any, args: Any) -> bool:

@@ -7,17 +7,20 @@ the variables that each function of the user names. Those variables are compared
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from dis import opmap
 from functools import cached_property, partial
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from io import IOBase
+from math import inf
 from operator import call
 from sys import _getframe, getprofile, modules, setprofile, version_info
 from types import CodeType, FrameType, FunctionType, MethodType, ModuleType
 from typing import Any, TypeVar
-from weakref import ref
+from weakref import WeakSet, ref
 
+from rayrdma.actors.replicated.code.library_options import OPTION_SETTERS
 from rayrdma.actors.replicated.code.packages import package_of
 from rayrdma.actors.replicated.determinism.callers import PER_PROCESS_WORK, CallerRule
 from rayrdma.actors.replicated.watch.changes import Changes
@@ -33,7 +36,15 @@ from rayrdma.actors.replicated.watch.known import (
 )
 from rayrdma.actors.replicated.watch.leftovers import CREATE_TASK_DEFINITIONS, Leftovers
 from rayrdma.actors.replicated.watch.named_values import Names, Variable
-from rayrdma.actors.replicated.watch.outside_state import ATOMS, CACHED, MISSING, Contents, Place, is_cache
+from rayrdma.actors.replicated.watch.outside_state import (
+    ATOMS,
+    CACHED,
+    MISSING,
+    Contents,
+    Place,
+    is_cache,
+    is_plain_value,
+)
 from rayrdma.actors.replicated.watch.uses import changed_parameters
 from rayrdma.replication.state_machine.execution import Execution
 from rayrdma.replication.state_machine.interruption import find_interruption
@@ -52,6 +63,14 @@ _SETTERS = frozenset(
     | {f"numpy.{core}._ufunc_config.seterr" for core in ("core", "_core")}
 )
 """The functions that may change a setting of the process."""
+_INPUTS = {
+    "rayrdma.actors.replicated.determinism.sources.Sources.entropy": "entropy",
+    "rayrdma.actors.replicated.determinism.generators._generator": "entropy",
+    "rayrdma.actors.replicated.determinism.clock.advance_clock": "clock",
+}
+"""The functions through which a method gets values that a replay repeats, but that another call would not get."""
+_WITH_INPUTS: WeakSet[Any] = WeakSet()
+"""The cached functions that hold such a value. A replica that calls one for the first time gets another."""
 _REPLACERS = {"sys.setprofile", *["_lsprof.Profiler.enable"] * (version_info < (3, 12))}
 """The functions that replace the hook. Later versions of cProfile work beside it."""
 _REPLACED = "the profile hook, which finds changes outside self; use a sampling profiler, such as py-spy"
@@ -94,13 +113,14 @@ class ProfileHook:
         self._hook = self._on_event
         self._skipped: FrameType | None = None  # the hook ignores all events until this frame returns
         self._importing: list[tuple[Names, FrameType]] = []  # the functions of the command that may load a module
-        self._entered: dict[Names, list[tuple[Variable, str]]] = {}  # with the results of `_add_variables`
+        self._entered: dict[Names, dict[str, frozenset[int]]] = {}  # with the results of `_add_variables`
         self._finished: set[int] = set()  # the ids of the functions that need no more attention in this call
         # Those and the quiet ones, by a key that is quicker than ``id``, which calls the audit hook. It is not unique.
         self._passed: dict[bytes, CodeType] = {}
         self._changes: Changes | None = None
         self._frames = FrameWatch()
         self._leftovers: dict[Leftovers, None] = {}  # those of the classes whose code the command has run
+        self._inputs: Counter[str] = Counter()
         self._change = ""  # one that was found before the command's end
         self._verdicts = _Verdicts(object)
 
@@ -189,6 +209,10 @@ class ProfileHook:
             return partial(setattr, self, "_skipped")
         if f"{module}.{code.co_qualname}" in _SETTERS:
             return lambda _: self._record().add_settings()
+        if (kind := _INPUTS.get(f"{module}.{code.co_qualname}")) is not None:
+            return lambda _: self._count_input(kind)
+        if package := _options_set_by(f"{module}.{code.co_qualname}"):
+            return lambda _: self._record().add_options(package)
         if code is cached_property.__get__.__code__:
             return lambda frame: self._await_attributes(frame.f_locals["self"].attrname, 0, frame)
         if module == "queue":
@@ -198,8 +222,8 @@ class ProfileHook:
         if known.origin(module) is Origin.KNOWN:
             return None
         names = Names(code, namespace, self._verdicts.cls, known)
-        needs_attention = names.variables or names.kept or names.missing_modules or names.may_store
-        return partial(self._enter, names) if needs_attention else None
+        reasons = names.variables, names.kept, names.unseen, names.missing_modules, names.may_store
+        return partial(self._enter, names) if any(reasons) or names.may_view_tensor else None
 
     def _on_task_definition(self, frame: FrameType) -> None:
         self._skipped = frame
@@ -215,6 +239,8 @@ class ProfileHook:
             self._change = self._change or _REPLACED
         if name in _SETTERS:
             self._record().add_settings()
+        elif package := _options_set_by(name):
+            self._record().add_options(package)
         elif name in ("_contextvars.ContextVar.set", "_contextvars.ContextVar.reset"):
             if verdicts.known.origin(caller) is Origin.USER and not is_cache(owner.name):
                 self._record().add_context_variable(owner, is_reset=name.endswith("reset"))
@@ -266,14 +292,14 @@ class ProfileHook:
         """Record the variables of a function that starts, unless it has already run in this command."""
         if (unseen := self._entered.get(names)) is None:
             unseen = self._entered[names] = self._add_variables(names, frame)
-        for variable, name in unseen:
-            self._on_unseen(f"uses {name}", variable.lines, frame)
+        for name, lines in unseen.items():
+            self._on_unseen(f"uses {name}", lines, frame)
         if not unseen and names.code not in self._verdicts.caches:
             self._finished.add(id(names.code))
 
-    def _add_variables(self, names: Names, frame: FrameType) -> list[tuple[Variable, str]]:
-        """Record a function's variables. Return those that hold something unknown, each with the name of that."""
-        changes, unseen, is_running = self._record(), [], frame.f_code is names.code
+    def _add_variables(self, names: Names, frame: FrameType) -> dict[str, frozenset[int]]:
+        """Record a function's variables. Return `Names.unseen`, with what is unknown in their values."""
+        changes, unseen, is_running = self._record(), names.unseen, frame.f_code is names.code
         if names.may_store:
             changes.expect_store()
         for key, variable in names.variables.items():
@@ -284,9 +310,13 @@ class ProfileHook:
                 if is_running and variable.is_compared and variable.place.name in names.setups:
                     self._await_setup([variable.place], names.setups[variable.place.name], frame)
             elif type(value) not in ATOMS and (name := self._add_contents(key, variable, value).unseen):
-                unseen.append((variable, name))
+                lines = unseen.get(name, variable.lines)
+                unseen = unseen | {name: lines and variable.lines and lines | variable.lines}  # empty means all lines
         for variable in names.kept:
             self._add_contents((id(variable.place.owner), variable.place.name), variable, variable.place.read())
+        changes.may_view_tensor |= names.may_view_tensor
+        if changes.may_view_tensor:
+            changes.add_viewed_tensors()
         for name in names.attribute_setups if is_running else ():
             self._await_attributes(name, names.setups[name], frame)
         if changes.released and self._on_argument not in self._frames.on_call:
@@ -303,14 +333,21 @@ class ProfileHook:
         if contents is None or is_new:
             contents = Contents(value, variable.place.origin, verdicts.known, variable.is_compared)
             verdicts.contents[key] = contents
-        if not variable.is_compared:
-            if not (is_new or contents.has_same_items()):
-                contents.record()
-            return contents
-        if type(value) is CACHED:
+        if type(value) is CACHED and (variable.is_compared or variable.place.origin is Origin.USER):
             self._follow_cache(contents)
-        self._record().add_contents(contents, variable, is_new)
+        if variable.is_compared:
+            self._record().add_contents(contents, variable, is_new)
+        elif not (is_new or contents.has_same_items()):
+            contents.record()
+        if variable.to_store < inf and not is_cache(variable.place.name):
+            self._record().add_stored_objects(contents, variable)
+        if type(value) is CACHED and value in _WITH_INPUTS:
+            self._count_input("entropy")  # another cached function may keep the result
+            contents.unseen = f"{variable.place.name}(), which has cached a random value or the time"
         return contents
+
+    def _count_input(self, kind: str) -> None:
+        self._inputs[kind] += 1
 
     def _on_argument(self, frame: FrameType) -> None:
         """Compare a large value once a function is about to change a part of it, even that of a known library."""
@@ -361,8 +398,19 @@ class ProfileHook:
             self._passed.clear()
 
     def _on_cache_miss(self, handler: Callable[[FrameType], object] | None, frame: FrameType) -> None:
-        contents = self._verdicts.caches[frame.f_code]
-        self._frames.add_return_handler(frame, lambda result: contents.add_results([result]))
+        contents, inputs = self._verdicts.caches[frame.f_code], self._inputs
+        draws, readings = inputs["entropy"], inputs["clock"]
+
+        def on_return(result: Any) -> None:
+            contents.add_results([result])
+            # A function that loads a model may read the clock only to log how long that takes.
+            if inputs["entropy"] != draws or (
+                inputs["clock"] != readings and result is not None and is_plain_value(result)
+            ):
+                _WITH_INPUTS.add(contents.value)
+                self._flag(f"caches a random value or the time in {frame.f_code.co_qualname}")
+
+        self._frames.add_return_handler(frame, on_return)
         if handler is not None:
             handler(frame)
 
@@ -419,6 +467,12 @@ class ProfileHook:
         self._changes, self._entered, self._importing, self._change = None, {}, [], ""
         change = changes.undo() if changes else ""
         return earlier or change
+
+
+def _options_set_by(function: str) -> str:
+    """Return the package whose options a function sets, given its full name; empty if it sets none."""
+    package = package_of(function).lstrip("_")
+    return package if (package, function.rpartition(".")[2].lstrip("_")) in OPTION_SETTERS else ""
 
 
 def _may_have_run(lines: frozenset[int], frame: FrameType) -> bool:

@@ -11,7 +11,7 @@ from contextlib import suppress
 from enum import Enum
 from functools import lru_cache, partial
 from importlib.util import resolve_name
-from inspect import unwrap
+from inspect import getattr_static, unwrap
 from types import BuiltinFunctionType, CellType, CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple, cast
 
@@ -23,9 +23,11 @@ from rayrdma.actors.replicated.watch.outside_state import (
     Members,
     Place,
     is_cache,
+    is_plain_value,
     is_unknown_builtin,
 )
-from rayrdma.actors.replicated.watch.uses import CHANGING_FUNCTIONS, Uses, names_in
+from rayrdma.actors.replicated.watch.process_values import is_set_per_process, numpy_clock_lines, output_lines
+from rayrdma.actors.replicated.watch.uses import CHANGING_FUNCTIONS, ITEM, RESULT, Path, Uses, names_in, uses_of
 from rayrdma.replication.serde.paths import attributes_of
 
 _ATTRIBUTE_STORES = "STORE_ATTR", "DELETE_ATTR"
@@ -60,8 +62,10 @@ class Names:
     Attributes:
         variables: by the id of their owner, and their name.
         kept: the globals that it may change without naming them, because a method keeps parts of them in ``self``.
+        unseen: what else it uses that is unknown, and causes no event, each with the lines that name it.
         missing_modules: what the function imports when it runs, and may be a module that is not loaded yet.
         may_store: whether it may change anything but the actor and the objects that it creates.
+        may_view_tensor: whether it may get hold of a tensor's memory, whose changes the tensor does not count.
         setups: for each variable that it tests, the offset at which the branch ends that sets it; 0 if there is none.
         attribute_setups: those among them that it may set in an object outside the actor.
     """
@@ -75,6 +79,8 @@ class Names:
         is_method = code.co_varnames[:1] == ("self",) and any(base.__qualname__ == class_name for base in cls.__mro__)
         properties = {name for base in cls.__mro__ for name, each in vars(base).items() if type(each) is property}
         self.may_store = self._uses.may_store_outside(is_method, properties)
+        self.may_view_tensor = self._uses.may_view_tensor
+        self.unseen = {"NumPy's clock": lines} if (lines := numpy_clock_lines(steps)) else {}
         self.setups = _setups(steps)
         self._computes_names = not _COMPUTING_NAMES.isdisjoint(code.co_names)
         self._attributes = {each.argval for each in steps if each.opname.endswith(("_ATTR", "_METHOD"))}
@@ -116,16 +122,32 @@ class Names:
 
     def _kept_variables(self, cls: type) -> Iterator[Variable]:
         for namespace, keeper in _methods_of(cls):
-            origin = self._known.origin(namespace.get("__name__"))
-            for name, lookups in self._uses.changes_kept_by(keeper).items():
-                if type(namespace.get(name)) not in ATOMS and origin is Origin.USER and not is_cache(name):
-                    yield Variable(Place(namespace, name, f"the global {name}", origin), True, lookups, math.inf)
+            yield from self._globals_on(self._uses.changes_kept_by(keeper), namespace, cls, ())
+
+    def _globals_on(
+        self, paths: set[Path], namespace: dict[str, Any], cls: type, callers: tuple[object, ...]
+    ) -> Iterator[Variable]:
+        """Yield the globals with which some paths begin, also through the results of the user's functions."""
+        for first, *rest in paths:
+            name = first.removesuffix(RESULT)
+            value = namespace.get(name, getattr_static(cls, name, None) if name != first else None)
+            if name != first and type(value) is FunctionType and value not in callers:
+                returned = {(*each, *rest) for each in uses_of(value.__code__).returned}
+                yield from self._globals_on(returned, value.__globals__, cls, (*callers, value))
+            elif (name == first or type(value) is CACHED) and type(value) not in ATOMS and not is_cache(name):
+                place = Place(namespace, name, f"the global {name}", self._known.origin(namespace.get("__name__")))
+                if place.origin is Origin.USER:
+                    yield Variable(place, True, rest.count(ITEM), math.inf)
 
     def _add(self, place: Place, may_store: bool = True) -> None:
         # The closure of a dataclass's ``__init__`` has the user's default factories under generated names.
         if _GENERATED_NAME.match(place.name) and (type(place.owner) is not CellType or place.name == "__classdict__"):
             return
         value = place.read()
+        is_users_value = place.origin is Origin.USER and type(place.owner) is dict and is_plain_value(value)
+        if is_users_value and is_set_per_process(place.owner, place.name):  # noqa: SIM102
+            if lines := self._lines_with(place.name) - output_lines(self._steps):
+                self.unseen[f"{place.label}, which each process computes at import"] = lines
         # A decorator's stand-in for an actor's class, or a cache, leads to what it wraps.
         attributes = attributes_of(value) if callable(value) else {}
         wrapped = attributes.get("__wrapped__", attributes.get("_kind"))
@@ -213,8 +235,7 @@ def _methods_of(cls: type) -> list[tuple[dict[str, Any], Uses]]:
     """Return the globals and the uses of each method. An actor starts from a copy of what its constructor keeps."""
     members = (each for base in cls.__mro__ for name, each in vars(base).items() if name != "__init__")
     methods = [unwrap(each) for each in members if type(each) is FunctionType]
-    codes = [(each.__globals__, each.__code__) for each in methods if type(each) is FunctionType]
-    return [(namespace, Uses(code, [*dis.get_instructions(code)])) for namespace, code in codes]
+    return [(each.__globals__, uses_of(each.__code__)) for each in methods if type(each) is FunctionType]
 
 
 def _setups(steps: list[dis.Instruction]) -> dict[str, int]:

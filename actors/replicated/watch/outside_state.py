@@ -5,12 +5,13 @@ only has a summary, such as an array, is refused but not undone.
 
 These changes are not found:
 
-* Those through a reference that the instance holds, unless its methods name the global and store into it themselves,
-  as in ``self.row = ROWS[key]`` and ``self.row["n"] += 1``. Finding all would compare every table in every call.
-* Those inside a known library's variables, such as ``sys.path``, or in its objects, unless `summaries` or
-  `_HELD_ATTRIBUTES` covers them. Nothing tells such a change from a cache. The same goes for an Enum's members.
+* Those through a reference that the instance holds, unless one of its methods has stored that, and another stores into
+  it, as in ``self.row = find(key)`` and ``self.row["n"] += 1``. Finding all would compare every table in every call.
+* Those inside a known library's containers, such as ``sys.path``, and those that its functions make in its objects,
+  unless `summaries` or `_HELD_ATTRIBUTES` covers them, or `uses` takes the call for a store. Nothing tells such a
+  change from a cache. The same goes for an Enum's members.
 * Those that compiled code makes in a large value, unless `uses` lists the function.
-* Those in a tensor's gradient, through its ``data`` beyond the first bytes, or inside an object in a DataFrame's cell.
+* Those in a tensor's gradient, or inside an object in a DataFrame's cell.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ import re
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from decimal import Context
 from enum import Enum
 from functools import cached_property, lru_cache, partial
 from gc import get_referents
@@ -37,8 +39,8 @@ from types import (
 )
 from typing import Any, NamedTuple
 
-from rayrdma.actors.replicated.watch.known import Known, Origin, builtin_name
-from rayrdma.actors.replicated.watch.summaries import inherits, summarizer
+from rayrdma.actors.replicated.watch.known import OUTPUT_PACKAGES, Known, Origin, builtin_name
+from rayrdma.actors.replicated.watch.summaries import inherits, is_tensor, summarizer
 from rayrdma.model.containers import Containers, items_of
 from rayrdma.model.memos import slots_of
 
@@ -70,6 +72,11 @@ _CACHE_NAME = re.compile(r"cache|memo(?!r)", re.IGNORECASE)
 def is_cache(name: str) -> bool:
     """Return whether a name says that losing the value is harmless."""
     return _CACHE_NAME.search(name) is not None
+
+
+def is_plain_value(value: Any) -> bool:
+    """Return whether a value is a number, a text, a date or a built-in container, and not a client or a model."""
+    return type(value) in ATOMS or type(value) in _PLAIN_CONTAINERS or type(value).__module__ in _VALUE_MODULES
 
 
 def is_unknown_builtin(function: BuiltinFunctionType, known: Known) -> bool:
@@ -182,6 +189,9 @@ class _Parts:
     def has_same_signs(self) -> bool:
         return not self.signs or all(read() == before for read, before in self.signs)
 
+    def has_same_checksums(self) -> bool:
+        return not self.checksums or all(read() == before for read, before in self.checksums)
+
     def has_same_items(self) -> bool:
         for records in self._containers, self._dicts:
             for each in records:
@@ -189,7 +199,7 @@ class _Parts:
                     return False
         if self.attributes and not all(place.read() is before for place, before in self.attributes):
             return False
-        return not self.checksums or all(read() == before for read, before in self.checksums)
+        return self.has_same_checksums()
 
     def attributes_named(self, name: str) -> list[Place]:
         """Return an attribute of each object, whether or not that has it yet."""
@@ -214,6 +224,7 @@ class Contents:
     Attributes:
         unseen: the name of something unknown in it that code could use without an event for the hook; else empty.
         users, libraries: the parts that the user owns, and those inside a library's variables or objects.
+        opaque, tensors: the parts whose `summaries.fingerprint` may show a change that nothing else does.
         size: the number of items and attributes.
         depth: after how many lookups only immutable values remain; infinite unless all parts are plain containers.
     """
@@ -227,6 +238,8 @@ class Contents:
         """Record the value as it is now."""
         self.unseen, self.size, self.depth = "", 0, 0.0
         self.users, self.libraries = _Parts(), _Parts()
+        self.opaque: list[Any] = []
+        self.tensors: list[Any] = []
         self._seen: dict[int, tuple[Any, int]] = {}  # by id, each part with its number of lookups
         self._misses = self._first_misses = self.value.cache_info().misses if type(self.value) is CACHED else 0
         self._add_all([self.value])
@@ -241,6 +254,8 @@ class Contents:
 
     def add_results(self, returned: list[Any] | None = None) -> None:
         """Record the results that a cached function has got since, or is about to get."""
+        if not self._is_compared:
+            return
         _, misses, max_size, size = self.value.cache_info()
         if returned is not None:
             self._add_all(returned)
@@ -283,7 +298,7 @@ class Contents:
         kind = type(part)
         if kind not in _PLAIN_CONTAINERS:
             self.unseen = self.unseen or self._unseen_name(part)
-            if kind.__module__ in _VALUE_MODULES or issubclass(kind, Enum):
+            if (kind.__module__ in _VALUE_MODULES and kind is not Context) or issubclass(kind, Enum):
                 return [], owner
             if owner is Origin.USER and not _is_holder(kind) and not issubclass(kind, _TRANSPARENT):
                 is_users = summarizer(part) or (_held_attributes(kind) and self._is_known(kind))
@@ -335,6 +350,7 @@ class Contents:
             return self._add_function(part, parts) if known.origin(module) is Origin.USER else []
         if (found := summarizer(part)) is not None:
             read, cost = found
+            self.tensors += [part] * is_tensor(kind)
             # A computed name may lead to any variable, so naming them all does not count as advancing an iterator.
             if read is not object or type(self.value) is not Members:
                 if self._is_compared:
@@ -353,8 +369,10 @@ class Contents:
                 part._build_index()  # otherwise a lookup by position would
             slots = [Place(part, each.__name__, "", Origin.USER) for each in _slots_of(kind)]
             return self._add_places(slots, parts) + self._add_namespace(_dict_of(part), kind, parts)
-        else:
-            return self._add_places([Place(part, name, "", Origin.USER) for name in _held_attributes(kind)], parts)
+        elif names := _held_attributes(kind):
+            return self._add_places([Place(part, name, "", Origin.USER) for name in names], parts)
+        elif str(kind.__module__).partition(".")[0] not in ("rayrdma", *OUTPUT_PACKAGES):
+            self.opaque.append(part)
         return []
 
     def _add_function(self, function: FunctionType, parts: _Parts) -> list[Any]:

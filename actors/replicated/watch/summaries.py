@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import sys
 from array import array
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from ctypes import string_at
+from decimal import Context
 from functools import partial
 from io import BytesIO, StringIO
 from itertools import count
 from random import Random
 from typing import Any
 from zlib import crc32
+
+from rayrdma.replication.serde.decimal_settings import settings_of
+from rayrdma.replication.serde.digest import digest
 
 _BYTES_PER_ITEM = 256
 _SAMPLED_BYTES = 256
@@ -30,6 +35,22 @@ def summarizer(part: Any) -> tuple[Callable[[], object], int] | None:
     return None if (read := _quick_summarizer(part)) is None else (read, 0)
 
 
+def fingerprint(part: Any) -> object:
+    """Return a value that changes with a tensor or any object of a library, at the cost of reading all of it."""
+    with suppress(Exception):  # it cannot be pickled, like a lock or a client
+        if is_tensor(type(part)):
+            return _checksum(part.detach().cpu().contiguous().view(-1).view(sys.modules["torch"].uint8).numpy())
+        if type(part) is Context:  # its flags change with each operation
+            return settings_of(part)
+        return part.digest() if hasattr(part, "hexdigest") else digest(part)
+    return None
+
+
+def is_tensor(kind: type) -> bool:
+    """Return whether a class is one of PyTorch's tensors."""
+    return inherits(kind, "torch._C") and hasattr(kind, "_version")
+
+
 def inherits(kind: type, module: str) -> bool:
     """Return whether a class derives from one of a module, which may not be installed."""
     return any(base.__module__ == module for base in kind.__mro__)
@@ -46,7 +67,7 @@ def _quick_summarizer(part: Any) -> Callable[[], object] | None:
     if str(kind.__module__).startswith("numpy.random.") and hasattr(kind, "random"):
         bits = getattr(part, "bit_generator", None) or part._bit_generator
         return lambda: [bytes(each) if hasattr(each, "shape") else each for each in _leaves(bits.state)]
-    if inherits(kind, "torch._C") and hasattr(kind, "_version"):
+    if is_tensor(kind):
         return partial(_tensor_summary, part)
     if kind.__module__ == "torch._C" and kind.__name__ == "Generator":
         return lambda: part.get_state().tolist()
@@ -85,7 +106,7 @@ def _table_summary(table: Any) -> list[object]:
 
 
 def _tensor_summary(tensor: Any) -> object:
-    """Return a tensor's count of changes, and its first bytes, because changes through ``data`` are not counted."""
+    """Return a tensor's count of changes, and its first bytes, because a kernel that overwrites it may not count."""
     with suppress(RuntimeError, ValueError):  # it is sparse, or belongs to a module that is not initialized yet
         has_bytes = tensor.is_cpu and tensor.is_contiguous() and tensor.data_ptr()
         first = has_bytes and string_at(tensor.data_ptr(), min(tensor.nbytes, _SAMPLED_BYTES))

@@ -18,8 +18,10 @@ from types import CodeType
 from rayrdma.replication.executor.apparent_writes import CHANGING_NAMES
 
 Path = tuple[str, ...]
-"""How code has got a value: a variable's name, followed by attributes and `_ITEM`s."""
-_ITEM = "[]"
+"""How code has got a value: a variable's name, followed by attributes and `ITEM`s."""
+ITEM = "[]"
+RESULT = "()"
+"""Follows the name of a function, with whose result a path begins."""
 _NEW: Path = ("<new>",)
 _UNKNOWN: Path = ("<unknown>",)
 _COMPUTED = "<computed>"
@@ -36,7 +38,10 @@ CHANGING_FUNCTIONS = frozenset(
 _CHANGING_METHODS = CHANGING_NAMES | {
     *("difference_update", "intersection_update", "symmetric_difference_update", "__iadd__", "__ior__"),
     *("fill", "partition", "resize", "byteswap", "frombytes", "fromlist"),
+    *("fit", "fit_predict", "fit_transform", "partial_fit", "set_params"),
 }
+_IN_PLACE = re.compile(r"[a-z]\w*[a-z]_")
+"""The methods of PyTorch that change their tensor."""
 _ITEM_METHODS = "get", "setdefault", "pop"
 _KEEPING_METHODS = "append", "appendleft", "insert", "setdefault"
 _IGNORED = "NOP", "EXTENDED_ARG", "PRECALL", "KW_NAMES", "NOT_TAKEN", "RESUME", "TO_BOOL", "FOR_ITER"
@@ -46,7 +51,12 @@ _LOCAL_ACCESSES = re.compile(r"(LOAD|STORE)_FAST(?!_AND_CLEAR)")
 
 
 class Uses:
-    """What one function does with the values that it names."""
+    """What one function does with the values that it names.
+
+    Attributes:
+        returned: the paths of its results, other than its parameters.
+        may_view_tensor: whether it takes ``data`` or ``numpy`` of something other than ``self``.
+    """
 
     def __init__(self, code: CodeType, steps: list[dis.Instruction]) -> None:
         self._code = code
@@ -54,9 +64,12 @@ class Uses:
         self._sources: dict[str, set[Path]] = defaultdict(set)  # what is assigned to each local variable
         self._targets: set[Path] = set()
         self._called: set[Path] = set()
+        self.returned: set[Path] = set()
+        self.may_view_tensor = False
         self._kept: set[tuple[Path, Path]] = set()  # each attribute or item, with what is stored in it
         self._released: set[Path] = {(name,) for name in code.co_cellvars}  # other code may get hold of these
         for step in steps:
+            self.returned.update(self._stack[-1:] if step.opname == "RETURN_VALUE" else ())
             if step.is_jump_target and step.opname != "FOR_ITER":  # another branch may leave other values
                 self._release(len(self._stack))
             if step.opname not in _IGNORED and not (self._load(step) or self._store(step) or self._compute(step)):
@@ -68,19 +81,22 @@ class Uses:
         self._targets |= {each[1:] for path in self._called for each in self._origins(path) if each[0] == _COMPUTED}
         self._targets = {each for path in self._targets for each in self._origins(path)}
         self._released = {each for path in self._released for each in self._origins(path)}
+        self.returned = {each for path in self.returned for each in self._origins(path) if self._is_outside(each)}
         self._kept = {each for to, value in self._kept for each in product(self._origins(to), self._origins(value))}
         # After ``self.row = ROWS[key]``, a store into ``self.row`` is one into the table.
-        self._targets |= self._targets_behind(self)
+        self._targets |= {path for path in self._targets_behind(self) if not path[0].endswith(RESULT)}
 
     def _targets_behind(self, keeper: Uses) -> set[Path]:
         aliases = [(place, value) for place, value in keeper._kept if value not in (_NEW, _UNKNOWN)]
         paths = self._targets
         return {value + path[len(place) :] for place, value in aliases for path in paths if path[: len(place)] == place}
 
-    def changes_kept_by(self, keeper: Uses) -> dict[str, float]:
-        """Return `lookups_before_store` for what another method keeps in ``self``, and this one changes there."""
-        paths = {path for path in self._targets_behind(keeper) if path[0] not in keeper._code.co_varnames}
-        return {path[0]: _fewest_lookups(path[0], paths) for path in paths}
+    def _is_outside(self, path: Path) -> bool:
+        return path[0] not in self._code.co_varnames
+
+    def changes_kept_by(self, keeper: Uses) -> set[Path]:
+        """Return the paths of what another method keeps in ``self``, and this one changes there."""
+        return {*filter(keeper._is_outside, self._targets_behind(keeper))}
 
     def lookups_before_store(self, name: str) -> float:
         """Return how many lookups lead from a name to what the function changes; infinite if it changes nothing."""
@@ -128,6 +144,7 @@ class Uses:
         elif name in ("LOAD_GLOBAL", "LOAD_DEREF", "LOAD_ATTR", "LOAD_METHOD"):
             is_attribute = name in ("LOAD_ATTR", "LOAD_METHOD")
             owner = self._pop() if is_attribute else ()
+            self.may_view_tensor |= step.argval in ("data", "numpy") and owner not in ((), ("self",))
             if step.argval in CHANGING_FUNCTIONS:
                 self._targets.add(_UNKNOWN)
             elif is_attribute and step.argval in _CHANGING_METHODS:
@@ -158,7 +175,7 @@ class Uses:
             self._targets.add(target := self._pop())
             if name.startswith("STORE_"):
                 value = self._pop()
-                self._kept.add(((*target, step.argval if name == "STORE_ATTR" else _ITEM), value))
+                self._kept.add(((*target, step.argval if name == "STORE_ATTR" else ITEM), value))
                 self._released.add(value)
         elif name == "BINARY_OP" and step.argrepr.endswith("="):  # ``+=`` changes a list or an array in place
             self._release(1)
@@ -173,10 +190,10 @@ class Uses:
         if name == "BINARY_SUBSCR" or (name == "BINARY_OP" and step.argrepr == "[]"):
             key, container = self._pop(), self._pop()
             if key != _NEW:  # it may be a slice, whose items are the container's own
-                self._released.add((*container, _ITEM))
-            self._stack.append((*container, _ITEM))
+                self._released.add((*container, ITEM))
+            self._stack.append((*container, ITEM))
         elif name == "GET_ITER":
-            self._stack.append((*self._pop(), _ITEM))
+            self._stack.append((*self._pop(), ITEM))
         elif name in ("CALL", "CALL_KW"):
             self._call(step.argval + (name == "CALL_KW"))
         elif name in _RESULTS_OF_READS:
@@ -197,9 +214,12 @@ class Uses:
         pair = self._pop(), self._pop()
         function = pair[1] if pair[0] == _NULL else pair[0]
         self._called.add(function)
-        result = _UNKNOWN
+        is_named = function[:-1] in ((), ("self",)) and function != _UNKNOWN
+        result = (function[-1] + RESULT,) if is_named else _UNKNOWN
+        if function[1:] and _IN_PLACE.fullmatch(function[-1]):
+            self._targets.add(function[:-1])
         if arguments and function[1:] and function[-1] in _KEEPING_METHODS:
-            self._kept.add(((*function[:-1], _ITEM), arguments[-1]))
+            self._kept.add(((*function[:-1], ITEM), arguments[-1]))
         if function == ("len",):
             arguments, result = [], _NEW
         elif function == ("getattr",) and arguments[1:] and arguments[1][:1] == _NEW and arguments[1][1:]:
@@ -209,9 +229,9 @@ class Uses:
         elif function[1:] and function[-1] == "at" and arguments:  # NumPy's, whereas that of pandas is not called
             self._targets.add(arguments[0])
         elif function[1:] and function[-1] in _ITEM_METHODS:
-            result = (*function[:-1], _ITEM)
+            result = (*function[:-1], ITEM)
         elif function[1:] and function[-1] in ("items", "values", "keys"):
-            arguments.append((*function[:-1], _ITEM))
+            arguments.append((*function[:-1], ITEM))
         else:
             arguments += pair
         self._released.update(arguments)
@@ -229,10 +249,15 @@ class Uses:
                 yield from self._origins(source + path[1:], followed | {name})
 
 
+def uses_of(code: CodeType) -> Uses:
+    """Analyze a function."""
+    return Uses(code, [*dis.get_instructions(code)])
+
+
 @lru_cache(maxsize=4096)
 def changed_parameters(code: CodeType) -> list[str]:
     """Return the parameters of a function whose values it may change itself."""
-    uses = Uses(code, [*dis.get_instructions(code)])
+    uses = uses_of(code)
     return [name for name in code.co_varnames[: code.co_argcount + code.co_kwonlyargcount] if uses.changes(name)]
 
 
@@ -251,4 +276,4 @@ def _is_getattr(pair: list[Path]) -> bool:
 
 
 def _fewest_lookups(name: str, paths: set[Path]) -> float:
-    return min((path[path.index(name) :].count(_ITEM) for path in paths if name in path), default=math.inf)
+    return min((path[path.index(name) :].count(ITEM) for path in paths if name in path), default=math.inf)

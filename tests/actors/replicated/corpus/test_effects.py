@@ -23,7 +23,7 @@ CLASSES = {kind: cls for cls in (*ASYNC_CLASSES, AsyncClients) for kind in kinds
 DEF_KINDS = [kind for kind, cls in CLASSES.items() if cls is not AsyncClients]
 FEW_KINDS = [
     *("http_requests_session", "postgres_insert", "file_ctypes", "file_older_executor"),
-    *("entropy_openssl", "address_id", "import_time_uuid"),
+    *("entropy_openssl", "address_id", "import_time_default"),
 ]
 SIZES = 10, 50_000
 FAILURES = "none", "kill", "late_kill", "restore"
@@ -95,6 +95,7 @@ def test_a_kind_is_right_or_refused(world, request, way, kind, size, failure):
         restart_cluster(world)
 
     has_diverged = failure != "none" and trial.has_diverged()
+    assert not has_diverged or CLASSES[kind] is Invisible, "the leader could have seen this input"
     if not has_diverged:
         trial.call(kind, call)
         time.sleep(3)  # the followers replay

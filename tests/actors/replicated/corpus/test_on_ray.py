@@ -36,8 +36,10 @@ def start(on_ray, tmp_path):
 
 
 def stop(actor):
-    with contextlib.suppress(NotRestored):  # then it is not running
+    try:
         actor.stop(delete=True)
+    except NotRestored:  # only the proxy for its name is running
+        actor.stop(delete=False)
 
 
 def kill(pid):
@@ -71,7 +73,7 @@ def test_kinds_that_make_a_call_survive_a_kill_and_a_restore(start, request, cls
 
 
 @pytest.mark.parametrize(("size", "fail"), [(10, kill), (50_000, kill), (50_000, restore)])
-@pytest.mark.parametrize("kind", ["import_time_pid", "default_hash", "set_of_strings", "set_of_objects"])
+@pytest.mark.parametrize("kind", ["import_time_default", "default_hash", "set_of_strings", "set_of_objects"])
 def test_an_invisible_input_is_kept_or_reported(start, request, kind, size, fail):
     trial = Trial(actor := start(Invisible, size), request)
     leader = actor.status().leader.pid

@@ -74,7 +74,7 @@ class Job:
 
 
 class Values(Subject):
-    """The inputs that involve a call. Each call of a ``counter`` must get a number of its own."""
+    """The inputs that the leader sees. Each call of a ``counter`` must get a number of its own."""
 
     def clock_time(self):
         self.notes.append((time.time(), time.monotonic(), datetime.datetime.now()))
@@ -148,6 +148,18 @@ class Values(Subject):
     def address_id(self):
         self.notes.append(id(self))
 
+    def import_time_uuid(self):
+        self.notes.append(INSTANCE_ID)
+
+    def import_time_clock(self):
+        self.notes.append(STARTED_AT)
+
+    def import_time_pid(self):
+        self.notes.append(PID)
+
+    def import_time_setting(self):
+        self.notes.append(SETTINGS["secret"])
+
     def counter_itertools(self):
         self.notes.append(next(NUMBERS))
 
@@ -191,18 +203,6 @@ class Values(Subject):
 
 class Invisible(Subject):
     """The inputs that only a comparison of the replicas finds."""
-
-    def import_time_uuid(self):
-        self.notes.append(INSTANCE_ID)
-
-    def import_time_clock(self):
-        self.notes.append(STARTED_AT)
-
-    def import_time_pid(self):
-        self.notes.append(PID)
-
-    def import_time_setting(self):
-        self.notes.append(SETTINGS["secret"])
 
     def import_time_default(self):
         self.notes.append(with_default())

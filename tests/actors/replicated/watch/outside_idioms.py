@@ -4,8 +4,11 @@ import atexit
 import collections
 import configparser
 import contextvars
+import csv
 import dataclasses
+import decimal
 import functools
+import hashlib
 import heapq
 import itertools
 import os
@@ -15,6 +18,7 @@ import sys
 import threading
 import types
 from heapq import heappush as push
+from xml.etree import ElementTree
 
 import numpy as np
 
@@ -45,6 +49,8 @@ HEAPS = [[0] for _ in range(1000)]
 DAYS = np.zeros(3, "datetime64[D]")
 SECTIONS = configparser.ConfigParser()
 SECTIONS.read_dict({f"section {n}": {} for n in range(300)})
+CHECKSUM, DOCUMENT, MONEY = hashlib.sha256(), ElementTree.Element("orders"), decimal.Context()
+FLAGS = np.zeros(3)
 _lazy = _inline = _loaded = None
 
 
@@ -233,7 +239,18 @@ IDIOMS |= {
     "singleton_by_new_and_init": lambda n: SingletonWithInit().names.append(n),
     "environment": lambda n: os.environ.update(RAYRDMA_TEST_IDIOM=str(n)),
     "numpy_errors": lambda n: np.seterr(divide="raise"),
+    "numpy_print_options": lambda n: np.set_printoptions(precision=n),
+    "recursion_limit": lambda n: sys.setrecursionlimit(5000 + n),
+    "csv_limit": lambda n: csv.field_size_limit(n),
+    "running_hash": lambda n: CHECKSUM.update(b"a"),
+    "compiled_tree": lambda n: DOCUMENT.append(ElementTree.Element("order")),
+    "same_change_of_an_array": lambda n: FLAGS.fill(n),
 }
+
+
+@idiom
+def attribute_of_a_librarys_object(n):
+    MONEY.prec = n
 
 
 @idiom

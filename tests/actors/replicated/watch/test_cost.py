@@ -1,6 +1,7 @@
 """Which calls run without the hook, and which large values are not compared. Both depend on Python's bytecode."""
 
 import bisect
+import functools
 import random
 import sys
 
@@ -19,6 +20,15 @@ BOUNDS = [*range(1000)]
 
 def look_up(table, key):
     return table[key]
+
+
+def row_of(key):
+    return ROWS[key]
+
+
+@functools.cache
+def configuration():
+    return {"price": 1}
 
 
 def increase(table, key):
@@ -97,6 +107,18 @@ class Shop:
     def change_of_a_kept_row(self, n):
         self.selected[-1]["price"] += n
 
+    def find(self, n):
+        self.found, self.configuration = self._find(n), configuration()
+
+    def _find(self, n):
+        return row_of(n)
+
+    def change_of_a_found_row(self, n):
+        self.found["price"] += n
+
+    def change_of_a_cached_result(self, n):
+        self.configuration["price"] += n
+
     @property
     def rows(self):
         return ROWS
@@ -140,13 +162,15 @@ def test_a_change_of_a_large_table_is_undone(method, monkeypatch):
     assert (ROWS[1], PRICES[1]) == ({"price": 1}, 1)
 
 
-def test_a_change_of_a_row_that_an_earlier_call_has_kept_is_undone(monkeypatch):
+@pytest.mark.parametrize("kept", ["kept_row", "found_row", "cached_result"])
+def test_a_change_of_a_value_that_an_earlier_call_has_kept_is_undone(kept, monkeypatch):
     monkeypatch.setitem(ROWS, 1, {"price": 1})
     shop, watch = Shop(), hook.ProfileHook(Execution())
     shop.select(1)  # as in a replay, before this replica became the leader
-    watch.run(Shop, shop.change_of_a_kept_row, (1,), {})
-    assert watch.undo_changes().startswith("the global ROWS")
-    assert ROWS[1] == {"price": 1}
+    shop.find(1)
+    watch.run(Shop, getattr(shop, f"change_of_a_{kept}"), (1,), {})
+    assert watch.undo_changes().startswith("the global")
+    assert ROWS[1] == configuration() == {"price": 1}
 
 
 def test_what_other_code_has_changed_in_a_large_table_is_neither_blamed_on_a_call_nor_undone(monkeypatch):

@@ -1,5 +1,7 @@
 """A change inside a library's table, model or graph is refused, and ordinary use of one is not flagged."""
 
+import decimal
+import io
 import sys
 
 import pytest
@@ -64,6 +66,26 @@ def optimizer():
     return torch.optim.SGD(layer.parameters(), lr=0.1)
 
 
+def last_weight():
+    for parameter in VALUE.parameters():
+        parameter.data[-1] += 1
+
+
+def through_numpy():
+    view = VALUE.numpy()
+    view[-1] = 1
+
+
+def saved_and_loaded():
+    torch.save(VALUE.state_dict(), buffer := io.BytesIO())
+    return torch.load(io.BytesIO(buffer.getvalue()))
+
+
+def with_options():
+    with pd.option_context("display.precision", 1), torch.no_grad():
+        return VALUE.add(1, VALUE.divide(1, 3))
+
+
 def verdict(value, function, monkeypatch):
     monkeypatch.setattr(sys.modules[__name__], "VALUE", value)
     watch = ProfileHook(Execution())
@@ -86,6 +108,9 @@ OTHER_CHANGES = {
     "series": (lambda: pd.Series([1, 2]), lambda: VALUE.update(pd.Series([3]))),
     "tensor": (lambda: torch.zeros(1000), lambda: VALUE[900:].add_(1)),
     "data": (lambda: torch.zeros(1000), lambda: VALUE.data.add_(1)),
+    "end_of_data": (lambda: torch.zeros(1000), lambda: VALUE.data[900:].add_(1)),
+    "last_weight": (lambda: torch.nn.Linear(100, 100), last_weight),
+    "through_numpy": (lambda: torch.zeros(1000), through_numpy),
     "generator": (torch.Generator, lambda: torch.rand(1, generator=VALUE)),
     "statistics": (Network, lambda: VALUE(torch.ones(2, 2))),
     "optimizer": (optimizer, lambda: VALUE.step()),
@@ -96,6 +121,8 @@ READS = {
     "large_table": (lambda: table(5000), analysis),
     "network": (Network, inference),
     "graph": (lambda: nx.path_graph(5), lambda: (nx.shortest_path(VALUE, 0, 3), VALUE.degree[1], [*VALUE.edges])),
+    "saved_to_memory": (Network, saved_and_loaded),
+    "options_that_are_restored": (decimal.Context, with_options),
     "sorted_list": (lambda: sortedcontainers.SortedList(range(5000)), lambda: VALUE[2500]),
 }
 
@@ -122,3 +149,34 @@ def test_reading_one_is_neither_refused_nor_flagged(name, monkeypatch):
 def test_a_lookup_in_a_large_data_frame_does_not_compare_it(monkeypatch):
     monkeypatch.setattr(Contents, "has_same_items", lambda _: pytest.fail("the table was compared"))
     assert not verdict(table(5000), lambda: (VALUE.at[5, "n"], VALUE.loc[5, "n"], VALUE.iloc[5]), monkeypatch)
+
+
+def set_default_precision():
+    decimal.DefaultContext.prec = 3
+
+
+def set_display_option():
+    pd.options.display.precision = 1
+
+
+SETTINGS = {
+    "the pandas option display.precision": lambda: pd.set_option("display.precision", 1),
+    "the pandas option display": set_display_option,
+    "PyTorch's gradient mode": lambda: torch.set_grad_enabled(False),
+    "decimal.DefaultContext": set_default_precision,
+}
+
+
+@pytest.mark.parametrize("name", SETTINGS)
+def test_a_change_of_a_librarys_setting_is_refused(name, monkeypatch):
+    monkeypatch.setattr(decimal.DefaultContext, "prec", decimal.DefaultContext.prec)
+    for _ in range(2):
+        assert verdict(None, SETTINGS[name], monkeypatch).startswith(name)
+    assert (pd.get_option("display.precision"), torch.is_grad_enabled()) == (6, True)
+
+
+def test_saving_a_model_to_a_file_is_flagged(tmp_path, monkeypatch):
+    model, path = Network(), tmp_path / "model"
+    with path.open("wb") as file:
+        for target in path, file:
+            assert verdict(None, lambda target=target: torch.save(model.state_dict(), target), monkeypatch)

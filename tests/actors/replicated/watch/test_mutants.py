@@ -1,5 +1,6 @@
 """The tests of the hook fail if one of its rules is removed."""
 
+import csv
 import importlib
 from functools import partial
 from pathlib import Path
@@ -9,16 +10,19 @@ import pytest
 from rayrdma.actors.replicated.determinism.install import installed
 from rayrdma.actors.replicated.watch import hook
 from rayrdma.laboratory.mutants.diff import read_patches
-from tests.actors.replicated.watch import outside_idioms, test_bad_input, test_cost, test_hook
+from tests.actors.replicated.watch import outside_idioms, test_bad_input, test_cost, test_hook, test_process_values
 from tests.simulation.mutants.mutant import Mutant
 from tests.simulation.test_execution_rules import install
 
 PATCHES = read_patches(Path(__file__).with_name("mutants.diff"))
+flags_each_call = test_process_values.test_a_value_of_the_process_flags_each_call_that_may_keep_it
 SCENARIOS = {
     "replaced_hook": lambda: test_bad_input.verdict("replacing", "") == "refused" or pytest.fail("it was accepted"),
     "named_client": lambda: test_bad_input.verdict("draw", "") == "flagged" or pytest.fail("it was replayed"),
     "held_client": test_bad_input.test_each_step_of_a_coroutine_that_holds_a_client_is_flagged,
     "closed_argument": partial(test_cost.test_a_similar_method_that_reaches_other_code_is_watched, "argument"),
+    "cached_input": partial(flags_each_call, "cached_uuid"),
+    "input_at_import": partial(flags_each_call, "clock_at_import"),
 }
 """Any other mutant is named after the idiom that it fails to refuse."""
 
@@ -27,7 +31,9 @@ SCENARIOS = {
 def _new_variables():
     """Give the idioms their first values, and discard what a mutant lets them change."""
     importlib.reload(outside_idioms)
+    limit = csv.field_size_limit()
     yield
+    csv.field_size_limit(limit)
     vars(outside_idioms).pop("number_1", None)
     importlib.reload(outside_idioms)
 
