@@ -16,6 +16,7 @@ from weakref import finalize, ref
 from rayrdma.model.source_location import is_library_file
 from rayrdma.replication.serde.conversion import refers_to
 from rayrdma.replication.serde.finalizers import DISARMED_CLASSES
+from rayrdma.replication.serde.local_values import forget
 from rayrdma.replication.serde.plain_data import is_of_library
 from rayrdma.replication.serde.references import TASK_CHECKS
 from rayrdma.replication.serde.refusals import collecting_losses, first_new_loss
@@ -42,6 +43,8 @@ def cancel_finalizers(after: int, instances: list[Any]) -> str:
     name = ""
     for finalizer, _ in takewhile(lambda each: each[1].index > after, reversed(_REGISTRY.copy().items())):
         owner, callback, *_ = finalizer.peek() or (None, None)
+        if callback is forget:
+            continue
         kind: type = type(owner)
         code = getattr(callback, "__code__", None)
         # A library's finalizer of its own object frees what belongs to that copy.

@@ -12,8 +12,13 @@ def local_values(instance: Any) -> dict[str, Any]:
     """Return an instance's values by name. They are dropped with the instance."""
     key = id(instance)
     if key not in _by_instance:
-        weakref.finalize(instance, _by_instance.pop, key, None)
+        weakref.finalize(instance, forget, _by_instance, key)
     return _by_instance.setdefault(key, {})
+
+
+def forget(table: dict[Any, Any], key: int) -> None:
+    """Remove an instance's entry. This function tells the finalizer from a user's, which a call may not leave."""
+    table.pop(key, None)
 
 
 def is_local_value(part: Any) -> bool:

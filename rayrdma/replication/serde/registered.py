@@ -24,6 +24,7 @@ from typing import Any, TypeAlias
 import cloudpickle
 
 from rayrdma.replication.serde.early_pickles import imitates_release
+from rayrdma.replication.serde.local_values import forget
 from rayrdma.replication.serde.references import ray_reducer
 
 SERIALIZERS_ATTRIBUTE = "_rayrdma_serializers"
@@ -120,7 +121,7 @@ def load_serialized(content: Any, deserializer: Callable[[Any], Any], serializer
     _keep_type(type(instance))
     try:
         if id(instance) not in _kept_pairs:  # a deserializer may always return the same object
-            weakref.finalize(instance, _kept_pairs.pop, id(instance), None).atexit = False
+            weakref.finalize(instance, forget, _kept_pairs, id(instance)).atexit = False
         _kept_pairs[id(instance)] = serializer, deserializer
     except TypeError:
         _kept_pairs[type(instance)] = serializer, deserializer
