@@ -98,6 +98,7 @@ class CoordinatorHost:
             dead_memories=self._dead_memories(began_s),
             why_no_trace=why_no_trace,
             was_over=monitor.was_over,
+            lasted_s=monitor.lasted_s,
             came_to_rest=monitor.rest.is_at_rest,
             uncounted=len(monitor.uncounted),
             losses=self._losses(),

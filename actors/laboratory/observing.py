@@ -33,6 +33,7 @@ class RoundRecord:
         dead_memories: the earliest time of each memory's crash, in seconds since the start of the round.
         why_no_trace: the reason why no trace can be built, or an empty string if one can.
         was_over: whether the coordinator ended the round because it was over.
+        lasted_s: the time from its start until then, or until its timeout.
         came_to_rest: whether it has proved that the processes that had not returned would take no further step.
         uncounted: the number of correct processes whose costs were lost with their actors.
         losses: as in `Observation`.
@@ -44,6 +45,7 @@ class RoundRecord:
     dead_memories: Mapping[int, float] = field(default_factory=dict)
     why_no_trace: str = NOT_TRACED
     was_over: bool = False
+    lasted_s: float = 0.0
     came_to_rest: bool = False
     uncounted: int = 0
     losses: Sequence[str] = ()
@@ -93,6 +95,7 @@ def observe(scenario: Scenario, record: RoundRecord) -> Observation:
         crashed=frozenset(range(scenario.n)) - unharmed,
         crashed_memories=frozenset(record.dead_memories),
         ended=ended,
+        stopped_at=None if at_rest else record.lasted_s,
         live=True,
         unknown=unknown,
         losses=record.losses,

@@ -48,7 +48,7 @@ class HostStatus:
         sent, received: the number of frames of this round, by the host at the other end.
         empty_polls: how often the host has looked for a frame and found none.
         unanswered: the number of the batch that is in flight to each memory actor, by one of its memories.
-        awaits_timer: whether a live, correct process awaits a timer for which a round lingers.
+        awaits_timer: whether a live, correct process awaits a new timer, for which a round lingers.
     """
 
     instance: int

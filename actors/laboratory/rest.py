@@ -51,10 +51,10 @@ class Wave:
 
 
 class LingerDetector:
-    """Finds out that a round in which all have finished need no longer linger.
+    """Finds out that a round in which all have finished need no longer linger for timers.
 
     Attributes:
-        is_done: whether two waves found only endless timers, and the frames that preceded the first have arrived.
+        is_done: whether two waves found no new timer, and the frames that preceded the first have arrived.
     """
 
     def __init__(self) -> None:

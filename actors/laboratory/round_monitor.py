@@ -23,7 +23,7 @@ from rayrdma.actors.laboratory.rest import LingerDetector, RestDetector, Wave
 from rayrdma.actors.laboratory.stalls import StallDetector
 from rayrdma.actors.laboratory.timetable import Timetable
 from rayrdma.actors.process.omega import HANG_TIMEOUT_S
-from rayrdma.laboratory.checks.ending import is_over
+from rayrdma.laboratory.checks.ending import is_over, may_linger
 from rayrdma.laboratory.checks.observation import Holdup
 from rayrdma.laboratory.faults.network import Network
 from rayrdma.laboratory.inputs.scenario import Scenario
@@ -34,7 +34,7 @@ REPORT_GRACE_S = 5.0
 STATUS_INTERVAL_S = 0.2
 """A shorter round costs no request for a status."""
 PROBE_INTERVAL_S = 0.03
-"""The interval between statuses while a round seems to be at rest."""
+"""The interval between statuses while a round seems to be at rest, or about to be over."""
 STUCK_S = 2.0
 """After the timeout, a turn that has lasted so long is taken never to end."""
 KILL_TIMEOUT_S = 1.0
@@ -74,6 +74,7 @@ class RoundMonitor:
         reported: the report of each actor that has delivered one.
         interrupted: those of them that reported in the middle of a turn.
         was_over: whether the round was over before its timeout.
+        lasted_s: the time from its start until it was over or timed out.
         uncounted: the correct processes that were alive at the start, and whose actors have not reported.
     """
 
@@ -105,7 +106,10 @@ class RoundMonitor:
         self._poll_at = time.monotonic() + STATUS_INTERVAL_S
         self._timeout_s = timetable.elapsed_s + scenario.timeout  # by the clock of the run
         self._began_ns = time.time_ns()
-        self._linger = LingerDetector()
+        # The waves would slow down every round of a benchmark. The simulator covers a built-in protocol's later steps.
+        lingers = may_linger(scenario.protocol) and not scenario.protocol.__module__.startswith("rayrdma.")
+        self._linger = LingerDetector() if lingers else None
+        self.lasted_s = 0.0
         self.rest = RestDetector()
         self.stalls = StallDetector()
         self.finished: set[int] = set()
@@ -168,7 +172,11 @@ class RoundMonitor:
         progress = [self._departed, *(host.progress for host in self._hosts.values())]
         at_rest = self.rest.is_at_rest or all(each.has_returned and not self._must_drain(each) for each in progress)
         all_finished = all(each.has_finished for each in progress)
-        may_decide = any(each.has_only_settled for each in progress) and not self._linger.is_done
+        may_decide = any(each.has_only_settled for each in progress)
+        if all_finished and not may_decide and self._linger is not None and not self._linger.is_done:
+            may_decide = True
+            self._poll_at = min(self._poll_at, time.monotonic() + PROBE_INTERVAL_S)
+        self.lasted_s = (time.time_ns() - self._began_ns) / 1e9
         protocol = self._scenario.protocol
         self.was_over = is_over(protocol, at_rest=at_rest, all_finished=all_finished, may_decide=may_decide)
         if not self.was_over and self._network:
@@ -333,7 +341,8 @@ class RoundMonitor:
         self._wave_at = time.monotonic()
         # A host that has left with running processes has timed out, so nobody knows what they would still do.
         self.rest.examine(wave, not self._departed.has_returned or self._expects_fault(wave) or self._may_elect(wave))
-        if self._departed.has_returned:
+        has_only_settled = any(host.progress.has_only_settled for host in self._hosts.values())
+        if self._linger is not None and self._departed.has_returned and not has_only_settled:
             self._linger.examine(wave)
         if self.rest.probe is not None:
             self._poll_at = min(self._poll_at, time.monotonic() + PROBE_INTERVAL_S)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-from collections import Counter
 from types import FrameType
 from typing import Any
 
@@ -12,8 +11,6 @@ from .tasks import Shortfall, Task
 from .waits import Sleep
 
 RETURNED = Shortfall("returned without a decision")
-ENDLESS = 100
-"""A timer that a finished process has set so often from one place is taken to repeat for ever, like a heartbeat."""
 
 
 def has_finished(protocol: Protocol, has_returned: bool) -> bool:
@@ -37,29 +34,27 @@ def is_only_settled(protocol: Protocol, has_returned: bool) -> bool:
 
 
 class Timers:
-    """The pending timers of one process, and how often each has repeated since the process finished."""
+    """The *new* timers of one process: all but those that it sets again from one place after it has finished."""
 
     def __init__(self) -> None:
-        self._uses: Counter[tuple[int, ...]] = Counter()
-        self._pending: list[tuple[Sleep, int]] = []
+        self._places: set[tuple[int, ...]] = set()
+        self._new: list[Sleep] = []
         self._prune_at = 8
 
     def add(self, sleep: Sleep, has_finished: bool) -> None:
         """Record a timer that the running task sets."""
-        repeats = 0
         if has_finished:
-            repeats = self._uses[place := _current_place()]
-            self._uses[place] += 1
-        if len(self._pending) >= self._prune_at:
-            self._pending = [each for each in self._pending if not each[0].done]
-            self._prune_at = 2 * len(self._pending) + 8
-        if repeats < ENDLESS:
-            self._pending.append((sleep, repeats))
+            if (place := _current_place()) in self._places:
+                return
+            self._places.add(place)
+        if len(self._new) >= self._prune_at:
+            self._new = [each for each in self._new if not each.done]
+            self._prune_at = 2 * len(self._new) + 8
+        self._new.append(sleep)
 
-    def least_repeats(self) -> int:
-        """Return the fewest repetitions of a timer that a task awaits, or `ENDLESS` if there is none."""
-        awaited = (repeats for sleep, repeats in self._pending if sleep.waiter is not None and not sleep.done)
-        return min(awaited, default=ENDLESS)
+    def awaits_new(self) -> bool:
+        """Return whether a task awaits a new timer."""
+        return any(sleep.waiter is not None and not sleep.done for sleep in self._new)
 
 
 def _current_place() -> tuple[int, ...]:

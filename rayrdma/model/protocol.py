@@ -56,8 +56,8 @@ class Protocol(ABC):
             finish like any other process.
         clients: how many of the processes (those with the highest ids) only send requests and never lead.
         goes_on: whether a process keeps running after it decides, to help the others. A round then ends when every
-            correct process has decided or is ``settled``. With a settled one, it first waits for all timers that do
-            not repeat for ever.
+            correct process has decided or is ``settled``. It first waits for timers that have not repeated and,
+            while a process is settled without a decision, until it is at rest or reaches its limit.
         settled: set this if the process has finished without a single decision and keeps running: it knows that it will
             never decide, or it has decided its last slot.
         rounds_taken: how many rounds of a randomised protocol this process has started; 0 if the protocol does not

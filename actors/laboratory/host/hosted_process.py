@@ -236,9 +236,10 @@ class HostedProcess(LiveProcess):
         """Whether the process makes the round linger."""
         return self.timers is not None and not self.stopped and is_only_settled(self.protocol, self.has_returned)
 
-    def awaits_timer(self, repeats: int) -> bool:
-        """Return whether the process awaits a timer that has repeated less often than ``repeats``."""
-        return self.timers is not None and not self.stopped and self.timers.least_repeats() < repeats
+    @property
+    def awaits_new_timer(self) -> bool:
+        """Whether the process awaits a new timer, in a round that can linger."""
+        return self.timers is not None and not self.stopped and self.timers.awaits_new()
 
     def report(self, id: int, origin_ns: int, refused_by_devices: int) -> InstanceReport:
         """Return the process's outcome so far.
@@ -264,7 +265,7 @@ class HostedProcess(LiveProcess):
             delivered=self.mailbox.delivered,
             spending=self.mailbox.ledger.spending(time.perf_counter_ns() - self.epoch_ns, origin_ns),
             is_only_settled=self.is_only_settled,
-            awaits_new_timer=self.awaits_timer(repeats=1),
+            awaits_new_timer=self.awaits_new_timer,
         )
 
     def _pack_events(self, id: int, log: list[Event]) -> bytes:

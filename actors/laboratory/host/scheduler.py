@@ -14,7 +14,6 @@ from rayrdma.actors.laboratory.host.hosted_process import HostedProcess
 from rayrdma.actors.laboratory.host.probe import ProbeRun
 from rayrdma.actors.laboratory.host.router import Router
 from rayrdma.actors.laboratory.reports import Progress
-from rayrdma.model.finishing import ENDLESS
 from rayrdma.model.shared_state import SharedState
 
 FLUSH_INTERVAL_S = 0.002
@@ -38,7 +37,7 @@ class Scheduler:
         current: the process that is taking its turn, or None.
         unfinished: the live, correct processes that have not finished.
         last_active_s: the time, by the clock of the faults, of the last turn in which a process did anything.
-        timed: the live, correct processes that await a timer for which a round lingers.
+        timed: the live, correct processes that await a new timer, for which a round lingers.
         probe_run: the probe that the processes are to pass, if any. Any thread may replace it.
     """
 
@@ -187,7 +186,7 @@ class Scheduler:
             (self.unfinished.discard if process.stopped or process.has_finished else self.unfinished.add)(id)
             if process.timers is not None:
                 (self._only_settled.add if process.is_only_settled else self._only_settled.discard)(id)
-                (self.timed.add if process.awaits_timer(ENDLESS) else self.timed.discard)(id)
+                (self.timed.add if process.awaits_new_timer else self.timed.discard)(id)
         if process.stopped or not process.pending_memories:
             self._awaiting_memory.discard(id)
         else:

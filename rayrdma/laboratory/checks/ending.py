@@ -2,9 +2,10 @@
 
 A round is *at rest* when nothing more can happen in it. One that reaches its limit before it is over has no verdict.
 
-A round that *goes on* may never come to rest, so it can be over once all have finished. But a process that is only
-``settled`` could still decide, after a timer of its own or of another process. The round then *lingers* until every
-pending timer is an endless one. If it reaches its limit meanwhile, it is over provided that each of them has repeated.
+A round that *goes on* may never come to rest, so it is stopped once all have finished, and its verdict covers only what
+has run. Up to the user's limit, it first *lingers* while a process is only ``settled``, since any event may make that
+one decide, or while a process awaits a new timer, which unlike a heartbeat has not shown what follows it. If both hold
+at the limit, the round has no verdict.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ def ends_when_finished(protocol: type[Protocol]) -> bool:
 
 
 def may_linger(protocol: type[Protocol]) -> bool:
-    """Return whether a round lingers if a process is only settled. A built-in log ends when its clients have."""
+    """Return whether a round can linger. A built-in log ends when its clients have."""
     return protocol.goes_on and protocol.decides and not issubclass(protocol, ReplicatedLog)
 
 
@@ -32,6 +33,6 @@ def is_over(protocol: type[Protocol], *, at_rest: bool, all_finished: bool, may_
     """Return whether a round is over, so that its verdict is final.
 
     Args:
-        may_decide: whether a process that is only settled still has an event ahead that the round waits for.
+        may_decide: whether the round lingers or, at its limit, has both reasons to.
     """
     return at_rest or (all_finished and ends_when_finished(protocol) and not may_decide)

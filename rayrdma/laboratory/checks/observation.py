@@ -62,6 +62,7 @@ class Observation:
         crashed_memories: the memories that have crashed.
         ended: whether nothing more could happen. A search also checks the beginnings of runs, so a check that demands
             an event must pass while this is False.
+        stopped_at: the time since its start at which the round was stopped, or None if it came to rest.
         live: whether the run was on Ray, where times are in seconds. In the simulator they are in delays.
         unknown: the names of the attributes that the run could not determine, each with the reason.
         losses: one line for each process, memory, node or link that the run has lost so far without a planned fault.
@@ -96,6 +97,7 @@ class Observation:
     finished: frozenset[int] = frozenset()
     holdup: Holdup | None = None
     late: Mapping[int, str] = field(default_factory=dict)
+    stopped_at: float | None = None
     # A function, because only a result needs the costs, and only those of its last round.
     _count_costs: Callable[[], RoundCosts] | None = field(default=None, repr=False, compare=False)
 

@@ -74,6 +74,8 @@ class Round(msgspec.Struct, frozen=True):
         refused_by_devices: maps a process ("p0") to the number of its operations that RDMA devices rejected. Processes
             with none are omitted.
         slots: for a replicated log, the delays that each slot took at the leader that decided it.
+        stopped_at: the time since its start at which the round was stopped, in delays or, on Ray, seconds. The verdict
+            does not cover later steps. None if the round came to rest.
     """
 
     first_decision_delays: int | None
@@ -84,6 +86,7 @@ class Round(msgspec.Struct, frozen=True):
     rounds_taken: int = 0
     refused_by_devices: dict[str, int] = {}
     slots: list[int] = []
+    stopped_at: float | None = None
 
 
 class CheckResult(msgspec.Struct, frozen=True):
@@ -207,12 +210,13 @@ def summarize_round(observation: Observation, live: bool) -> Round:
     """Summarize one round. ``live`` is True for a run on Ray, where times are in seconds."""
     refused = {f"p{process}": count for process, count in observation.refused_by_devices.items()}
     if not observation.decisions:
-        return Round(None, None, None, 0, refused_by_devices=refused)
+        return Round(None, None, None, 0, refused_by_devices=refused, stopped_at=observation.stopped_at)
     first = observation.decisions[0]
     seconds = first.time if live else None
     delays = {f"p{decided.process}": decided.depth for decided in observation.decisions}
     slots = [decided.depth for decided in observation.decisions if decided.slot and decided.depth]
-    return Round(first.depth, seconds, first.process, len(delays), delays, observation.rounds_taken, refused, slots)
+    taken, stopped_at = observation.rounds_taken, observation.stopped_at
+    return Round(first.depth, seconds, first.process, len(delays), delays, taken, refused, slots, stopped_at)
 
 
 def group_by_value(decisions: Iterable[tuple[P, Any]]) -> dict[str, list[P]]:

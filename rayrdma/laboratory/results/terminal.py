@@ -43,6 +43,10 @@ def _result_rows(result: Result) -> Iterator[tuple[str, str]]:
         yield from _decision_rows(result)
     if result.verdict == DECIDED and result.excused:
         yield "undecided", "; ".join(describe_excused(result.excused))
+    stops = [round.stopped_at for round in result.round_log if round.stopped_at is not None]
+    if stops and result.verdict in (DECIDED, DONE):
+        when = seconds(stops[-1]) if result.engine == "ray" else format_count(int(stops[-1]), "delay")
+        yield "stopped", f"after {when}; any later steps were not run"
     times = [round.first_decision_seconds for round in result.round_log if round.first_decision_seconds is not None]
     if len(times) == 1:
         yield "time", f"{seconds(times[0])} to the first decision"

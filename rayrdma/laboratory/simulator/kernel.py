@@ -28,7 +28,7 @@ from rayrdma.laboratory.faults.plan import Byzantine, Crash, Fault, Restart
 from rayrdma.laboratory.inputs.event_limit import EVENT_LIMIT
 from rayrdma.model.boundary import Boundary, ByzantineBoundary, Copies
 from rayrdma.model.errors import ProtocolError
-from rayrdma.model.finishing import ENDLESS, Timers, describe_unfinished, has_finished, is_only_settled
+from rayrdma.model.finishing import Timers, describe_unfinished, has_finished, is_only_settled
 from rayrdma.model.graph import Graph
 from rayrdma.model.memory import Memory
 from rayrdma.model.operations import (
@@ -128,7 +128,7 @@ class Kernel(Engine):
             process.boundary = ByzantineBoundary(protocol.messages, self._copies) if process.byzantine else boundary
             process.steps_locally = protocol.steps_locally and graph is not None
         self._started: dict[int, Task[Any]] = {}
-        self._last_awaited = self._last_timed = 0
+        self._last_awaited = self._last_lingering = 0
         self._timers: defaultdict[int, Timers] | None = defaultdict(Timers) if may_linger(protocol) else None
         self.shared_state = shared_state_of(protocol)  # recorded before the protocol's constructor runs
         self._protocols = [create_protocol(protocol, process) for process in self.processes]
@@ -144,8 +144,7 @@ class Kernel(Engine):
 
         Args:
             until_finished: whether to stop once every live, correct process has finished, and the round no longer
-                lingers. For a limited number of events, what is then in flight still arrives, and timers that have
-                not repeated still fire, because they may make a process decide again.
+                lingers. For a limited number of events, what is then in flight still arrives.
         Raises:
             ProtocolError: the protocol broke a rule of the model.
         """
@@ -153,25 +152,18 @@ class Kernel(Engine):
         heap = self._heap
         events = 0
         shared_state = self.shared_state
-        stop_at, has_timer = event_limit, False
-        lingers: bool | None = None  # found once, because that visits all processes
+        stop_at, is_lingering = event_limit, False
         while heap and events < event_limit:
-            if until_finished and self.all_finished():
-                lingers = self.has_only_settled() if lingers is None else lingers
-                if lingers and self.awaits_timer(ENDLESS):
+            if until_finished:
+                # Both tests visit all processes only when they end their phase of the round.
+                were_finished = is_lingering or self.all_finished()
+                is_lingering = were_finished and self.lingers()
+                if is_lingering or not (were_finished and self.all_finished()):  # a process may have restarted
                     stop_at = event_limit
                 else:
                     stop_at = min(stop_at, 2 * events + MIN_EVENTS_AFTER_FINISH)
-                    if events >= stop_at:
+                    if events >= stop_at or not any(entry[2] in self._in_flight for entry in heap):
                         break
-                    # Each test is slow only if it fails, so the one that held at the previous event comes first.
-                    has_timer = has_timer and self.awaits_timer(repeats=1)
-                    if not (has_timer or any(entry[2] in self._in_flight for entry in heap)):
-                        has_timer = self.awaits_timer(repeats=1)
-                        if not has_timer:
-                            break
-            elif lingers is not None:  # a process has restarted
-                lingers, stop_at = None, event_limit
             if shared_state.is_sampling:
                 shared_state.sample()
             key, _, handler, argument = heappop(heap)
@@ -234,25 +226,30 @@ class Kernel(Engine):
             self._last_awaited = (self._last_awaited + 1) % len(processes)
         return True
 
-    def has_only_settled(self) -> bool:
-        """Return whether a live, correct process that is only settled makes the round linger."""
-        return self._timers is not None and any(
-            is_only_settled(self._protocols[id], main.done)
-            for id, main in self._started.items()
-            if not (self.processes[id].crashed or self.processes[id].byzantine)
-        )
-
-    def awaits_timer(self, repeats: int) -> bool:
-        """Return whether a live, correct process awaits a timer that has repeated less often than ``repeats``."""
-        timers, processes = self._timers, self.processes
-        if not timers:
-            return False
-        for _ in processes:
-            id = self._last_timed
-            if id in timers and not processes[id].crashed and timers[id].least_repeats() < repeats:
+    def lingers(self) -> bool:
+        """Return whether a process is only settled or awaits a new timer. While one does, this takes constant time."""
+        for _ in self.processes if self._timers is not None else ():
+            if self._is_only_settled(self._last_lingering) or self._awaits_new_timer(self._last_lingering):
                 return True
-            self._last_timed = (id + 1) % len(processes)
+            self._last_lingering = (self._last_lingering + 1) % len(self.processes)
         return False
+
+    def has_only_settled(self) -> bool:
+        """Return whether a live, correct process is only settled, in a round that can linger."""
+        return self._timers is not None and any(map(self._is_only_settled, self._started))
+
+    def awaits_new_timer(self) -> bool:
+        """Return whether a live, correct process awaits a new timer, in a round that can linger."""
+        return any(map(self._awaits_new_timer, self._timers or ()))
+
+    def _is_only_settled(self, id: int) -> bool:
+        process, main = self.processes[id], self._started.get(id)
+        is_running = main is not None and not (main.done or process.crashed or process.byzantine)
+        return is_running and is_only_settled(self._protocols[id], has_returned=False)
+
+    def _awaits_new_timer(self, id: int) -> bool:
+        timers = self._timers.get(id) if self._timers else None
+        return timers is not None and not self.processes[id].crashed and timers.awaits_new()
 
     def _is_awaited(self, process: SimulatedProcess) -> bool:
         return not (process.crashed or process.byzantine or self.has_finished(process.id))

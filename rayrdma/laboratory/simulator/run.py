@@ -56,6 +56,7 @@ def observe(kernel: Kernel) -> Observation:
         crashed=frozenset(process.id for process in kernel.processes if process.crashed or process.restarts),
         crashed_memories=frozenset(kernel.world.dead_memories),
         ended=kernel.quiescent,
+        stopped_at=None if kernel.quiescent else kernel.now - kernel.start_time,
         unknown=NO_TRACE if kernel.trace is None else {},
         _count_costs=count_costs,
     )
@@ -63,7 +64,7 @@ def observe(kernel: Kernel) -> Observation:
 
 def round_is_over(kernel: Kernel) -> bool:
     """Return whether a kernel has stopped because its round was over, and not because of a limit."""
-    may_decide = not kernel.quiescent and kernel.has_only_settled() and kernel.awaits_timer(repeats=1)
+    may_decide = not kernel.quiescent and kernel.has_only_settled() and kernel.awaits_new_timer()
     return is_over(kernel.protocol, at_rest=kernel.quiescent, all_finished=kernel.all_finished(), may_decide=may_decide)
 
 

@@ -23,6 +23,7 @@ from rayrdma import (
 from rayrdma.actors.laboratory.coordinator import Coordinator
 from rayrdma.actors.process.omega import is_process_dead, is_process_running
 from rayrdma.laboratory.results.result import Cause
+from rayrdma.model.errors import ProtocolError
 from tests.actors.leftovers import wait_for
 
 pytestmark = [pytest.mark.live, pytest.mark.slow, pytest.mark.usefixtures("on_ray")]
@@ -99,6 +100,54 @@ def test_restarts_reach_a_process_that_has_returned_and_one_that_is_paused():
     result = run(Incarnations, Restart(0, 0.3), Pause(0, 0.6, 1.2), Restart(0, 0.7), late := Restart(0, 2 * NEVER_S))
     assert (result.verdict, result.slots, result.never_struck) == ("decided", {"p0": 3}, [str(late)])
     assert time.monotonic() > began + 1.2
+
+
+class Beating(Base):
+    """All send heartbeats. p0 tells p1 after its naps, and p1 then decides wrongly."""
+
+    goes_on = True
+    settles, naps, nap = False, 1, 700
+
+    async def beat(self):
+        while True:
+            await self.process.sleep(5)
+
+    async def propose(self, value):
+        process = self.process
+        self.settled = self.settles and process.id == 1
+        if not self.settled:
+            process.decide("v0")
+        with process.nursery() as nursery:
+            nursery.start(self.beat())
+            if process.id == 0 and self.naps:
+                for _ in range(self.naps):
+                    await process.sleep(self.nap)
+                process.send(1, Word(value))
+            await process.receive(Word)
+            process.decide("v1")
+
+
+def test_both_engines_wait_for_a_new_timer_beside_heartbeats():
+    for start in Experiment(Beating).run, lambda: run(Beating):
+        with pytest.raises(ProtocolError, match="a process decides once"):
+            start()
+
+
+def test_a_round_lingers_for_a_settled_process_however_often_a_timer_repeats():
+    class Mine(Beating):
+        settles, naps, nap = True, 500, 3
+
+    assert run(Mine).verdict == "violated"
+
+
+@pytest.mark.parametrize(("is_settled", "timeout"), [(False, NEVER_S), (True, 2)])
+def test_a_result_says_when_its_round_was_stopped(is_settled, timeout):
+    class Mine(Beating):
+        settles, naps = is_settled, 0
+
+    result = run(Mine, timeout=timeout)
+    assert result.verdict == "decided"
+    assert (result.round_log[0].stopped_at > 0.9 * timeout) == is_settled
 
 
 def test_a_stop_from_the_start_shifts_no_later_fault():

@@ -36,7 +36,7 @@ class Failed(NamedTuple):
 
 def _experiment(case, reference, engine, machines=None):
     scaling = ScalingConfig(case.processes, case.memories, processes_per_actor=case.per_actor, machines=machines)
-    timeout = ENDLESS_TIMEOUT_S if case.twist == "endless" else TIMEOUT_S
+    timeout = ENDLESS_TIMEOUT_S if case.twist in ("endless", "settles and beats") else TIMEOUT_S
     config = RunConfig(engine, seed=case.seed, timeout=timeout, max_events=MAX_EVENTS if engine == "sim" else None)
     faults = [fault(1 if engine == "sim" else SECONDS_PER_DELAY) for fault in case.faults]
     return Experiment(reference, scaling=scaling, run=config, faults=faults)

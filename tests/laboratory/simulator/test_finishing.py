@@ -1,10 +1,12 @@
 """Who has finished and when a round ends, in a single run and in a search."""
 
 import pytest
+from rich.console import Console
 
 import rayrdma
 from rayrdma import Crash, Experiment, Pause, Protocol, Record, Restart, RunConfig, Violation, explore
 from rayrdma.events import Noted
+from rayrdma.laboratory.results.terminal import show_result
 from rayrdma.model.errors import ProtocolError
 from rayrdma.model.protocol import tolerated_failures
 
@@ -92,7 +94,18 @@ def test_a_round_that_goes_on_ends_once_its_timers_repeat_and_replays(tmp_path):
     result = Experiment(Heartbeats, run=RunConfig(rounds=2, storage=tmp_path)).run()
     assert (result.verdict, result.costs.messages) == ("decided", 6)
     again = rayrdma.replay(f"{result.folder}/replay.json")
-    assert (again.verdict, again.costs) == ("decided", result.costs)
+    assert (again.verdict, again.costs, again.round_log) == ("decided", result.costs, result.round_log)
+
+
+def test_a_result_says_when_its_round_was_stopped(capsys):
+    result = Experiment(Heartbeats).run()
+    assert result.round_log[0].stopped_at == 17
+    show_result(Console(), result)
+    assert "after 17 delays; any later steps were not run" in capsys.readouterr().out
+    result = Experiment(type("Mine", (Announces,), {"goes_on": True})).run()
+    assert result.round_log[0].stopped_at is None
+    show_result(Console(), result)
+    assert "stopped" not in capsys.readouterr().out
 
 
 class ChangesItsMind(Plain):
@@ -139,15 +152,34 @@ class DecidesLater(Plain):
             process.decide("other")
 
 
-@pytest.mark.parametrize("attributes", [{}, {"naps": 20}, {"nap": 1000}, {"sleeper": 0}])
+@pytest.mark.parametrize("attributes", [{}, {"naps": 20}, {"naps": 500, "nap": 1}, {"nap": 1000}, {"sleeper": 0}])
 def test_a_settled_process_that_decides_after_a_timer_is_caught(attributes):
     protocol = type("Mine", (DecidesLater,), attributes)
     assert (Experiment(protocol).run().verdict, explore(protocol, 3).verdict) == ("violated", "violated")
 
 
-def test_a_round_lingers_for_no_endless_timer_and_has_no_verdict_before_a_new_one():
-    result = Experiment(type("Mine", (DecidesLater,), {"sleeper": None}), run=RunConfig(max_events=1000)).run()
-    assert result.verdict == "decided"
+class DecidesAfterMessages(Plain):
+    goes_on = True
+
+    async def propose(self, value):
+        process = self.process
+        self.settled = process.id == 1
+        for _ in range(500 * self.settled):
+            process.send(1, Word())
+            await process.receive(Word)
+        process.decide(value if self.settled else "v0")
+
+
+def test_a_settled_process_that_decides_after_many_messages_is_caught():
+    assert Experiment(DecidesAfterMessages).run().verdict == "violated"
+
+
+def test_a_round_lingers_until_the_users_limit_and_has_no_verdict_before_a_new_timer():
+    correct = type("Mine", (DecidesLater,), {"sleeper": None})
+    for limit in 900, 9000:
+        result = Experiment(correct, run=RunConfig(max_events=limit)).run()
+        assert (result.verdict, result.round_log[0].stopped_at) == ("decided", pytest.approx(limit / 3, abs=2))
+    assert explore(correct, 5).verdict == "done"
     assert Experiment(DecidesLater, run=RunConfig(max_events=50)).run().verdict == "unknown"
 
 
@@ -162,7 +194,7 @@ class DecidesTwice(DecidesLater):
 
 def test_a_second_decision_after_a_timer_is_caught():
     with pytest.raises(ProtocolError, match="a process decides once"):
-        Experiment(type("Mine", (DecidesTwice,), {"nap": 20})).run()
+        Experiment(type("Mine", (DecidesTwice,), {"nap": 1000})).run()
     assert explore(type("Mine", (DecidesTwice,), {"nap": 1000}), 3).verdict == "violated"
 
 

@@ -34,7 +34,6 @@ from rayrdma.laboratory.simulator.stepper import Chooser, ReplayChoices, Scripte
 from rayrdma.laboratory.simulator.watchdog import Watchdog
 from rayrdma.model.consensus import CONSENSUS
 from rayrdma.model.errors import ProtocolError, RayrdmaError, ValueTooLarge
-from rayrdma.model.finishing import ENDLESS
 from rayrdma.model.protocol import Protocol, tolerated_failures
 from rayrdma.model.shared_state import SharesState
 from rayrdma.model.trace import Event, encode_trace
@@ -121,8 +120,8 @@ class Case:
                 observation = observe(stepper)
                 # Closing the stepper cancels the timers, so ask now.
                 ended = round_is_over(stepper) or (short and stepper.all_finished() and not stepper.has_only_settled())
-                repeats = ENDLESS if stepper.has_only_settled() else 0 if short else 1
-                lingers = ended and stepper.awaits_timer(repeats)
+                lingers = ended and not stepper.quiescent
+                lingers = lingers and (stepper.has_only_settled() if short else stepper.lingers())
                 goals = goals_met(observation)
                 checked = run_checks(observation, model=self.scenario.seed % SEEDS_PER_MODEL_CHECK == 0)
                 wrong = self._find_violations(stepper, observation, checked)
@@ -200,7 +199,7 @@ class CaseResult:
             raises it.
         unchecked: the checks that the verdict depends on and that could not run, each with the reason.
         has_struck: returns whether one of the scenario's faults affected the run.
-        lingers: whether it stopped while a timer that has not proved endless could make a process decide.
+        lingers: whether it reached its limit while its round still lingered.
     """
 
     choices: tuple[int, ...]
