@@ -187,6 +187,7 @@ def test_what_the_simulator_runs_does_no_io() -> None:
         **{f"replication/coroutines/frames/{name}.py": {"asyncio"} for name in ("loading", "pickler")},
         "replication/serde/python_versions.py": {"asyncio", "pathlib"},  # to recognize queues and paths
         "model/native_state.py": {"io", "threading"},  # to recognize streams and thread-local objects
+        "model/shared_files.py": {"os"},  # to identify the files that a protocol opens
     }
     journal = "storage/journal", "storage/epochs.py", "storage/file_names.py", "storage/operations.py"
     journal += ("storage/stored_blobs.py",)

@@ -31,6 +31,8 @@ from rayrdma.actors.process.sweeper import claim
 from rayrdma.actors.ray_support.cluster import Reaper
 from rayrdma.laboratory.faults.network import Network
 from rayrdma.laboratory.faults.plan import After, Crash, Fault
+from rayrdma.model.shared_files import shared_file
+from rayrdma.model.shared_state import SharesState
 from rayrdma.transports import SHARED_MEMORY
 
 
@@ -85,6 +87,9 @@ class CoordinatorHost:
         monitor = RoundMonitor(self._scenario, instance, self._participants, self._network, timetable, is_unreachable)
         self._round = monitor
         reports = monitor.run()
+        # The guard of an actor sees only the processes of that actor.
+        if name := shared_file([use for report in monitor.reported.values() for use in report.file_uses]):
+            raise SharesState.of(self._scenario.protocol, name)
         self._injector.review([*monitor.reported.values()])
         self._stalls |= dict.fromkeys(monitor.stalls.losses())
         # The run may end here. Otherwise the next round's reset finds a dead actor, and this call would only slow it.

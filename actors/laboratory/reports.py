@@ -11,6 +11,7 @@ from rayrdma.actors.laboratory.ledger import Spending
 from rayrdma.laboratory.checks.observation import Holdup
 from rayrdma.laboratory.faults.plan import Fault
 from rayrdma.model.regions import Value
+from rayrdma.model.shared_files import FileUse
 from rayrdma.model.trace import Decided
 
 
@@ -155,6 +156,7 @@ class HostReport:
         last_active_s: the time of the last turn in which a process did anything.
         sent: the number of frames that it has sent to each other host.
         files: its `used_files`, if the scenario watches them.
+        file_uses: the files that its processes have opened.
     """
 
     processes: Sequence[InstanceReport]
@@ -163,3 +165,4 @@ class HostReport:
     last_active_s: float
     sent: Mapping[int, int]
     files: Mapping[str, str] = field(default_factory=dict)
+    file_uses: Collection[FileUse] = ()

@@ -19,6 +19,8 @@ from pathlib import Path
 from types import FrameType
 from typing import Any
 
+from rayrdma.model.shared_files import listen
+
 Digests = Mapping[str, str]
 """The digest of each file, by its path. A path in the working directory is relative, because a job's changes."""
 EXISTS, LISTING = "exists:", "listing:"
@@ -78,9 +80,9 @@ def have_changed(files: Digests) -> bool:
 
 @cache
 def _install_hooks() -> None:
-    """Add the hooks. An audit hook can never be removed again, so only workers and actors get them."""
+    """Add the hooks. They are never removed again, so only workers and actors get them."""
     _library_folders()  # this opens files itself
-    sys.addaudithook(_audit)
+    listen(_audit)
     sys.meta_path.append(_MissingModules())
     for name in _PROBES:
         setattr(os, name, _recording(getattr(os, name)))
@@ -121,14 +123,14 @@ def _may_use_size(caller: FrameType) -> bool:
     return _is_users_code(caller)
 
 
-def _audit(event: str, arguments: tuple[Any, ...]) -> None:
+def _audit(event: str, arguments: tuple[Any, ...], caller: FrameType) -> None:
     if not _is_watching:
         return
     if event == "open":
-        _on_open(sys._getframe(1), arguments[0], arguments[2])
+        _on_open(caller, arguments[0], arguments[2])
     elif event == "os.mkdir" and (path := _users_path(arguments[0])):
         _written.add(path)
-    elif event in ("os.listdir", "os.scandir") and _is_users_request(sys._getframe(1)):
+    elif event in ("os.listdir", "os.scandir") and _is_users_request(caller):
         _record(LISTING, arguments[0] or ".")
 
 

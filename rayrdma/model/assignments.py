@@ -10,9 +10,13 @@ from types import CodeType
 from .write_traps import PLAIN_CONTAINERS, WRITING_METHODS
 
 _REFLECTION = frozenset(("setattr", "delattr", "vars", "globals", "exec", "__dict__", "__setattr__", "__delattr__"))
-_HEAP_FUNCTIONS = frozenset(("heapq", "heappush", "heappop", "heapify", "heapreplace", "heappushpop"))
 _EXACT_WRITERS = frozenset(("pickle", "_pickle", "cloudpickle", "dill", "marshal", "yaml", "pprint"))
 """These libraries write a subclass of a container differently, or not at all."""
+_WITHOUT_FILES = frozenset(
+    {"rayrdma", "msgspec", "builtins", "abc", "typing", "types", "dataclasses", "enum", "contextlib", "copy", "re"}
+    | {"collections", "functools", "itertools", "operator", "heapq", "bisect", "math", "random", "statistics"}
+)
+"""Code that uses only these libraries opens no file, except through ``open``."""
 _LOADS = "LOAD_ATTR", "LOAD_METHOD"
 _CONSTRUCTION = frozenset(("__init__", "__post_init__", "__setattr__", "__delattr__"))
 """These methods fill new objects. If one changes a shared object, the code that undoes that is found instead."""
@@ -24,11 +28,15 @@ class Assignments:
     Attributes:
         bypassed: the names of the container classes that they may change without calling an instance's method, or
             whose write traps they could notice.
+        attributes: the names of the attributes that they may assign on another object than ``self``.
+        is_unbounded: whether they may assign or delete any name.
+        may_open_files: whether they name ``open``, or use a library that may call it.
     """
 
     def __init__(self) -> None:
         self.bypassed: set[str] = set()
-        self._is_unbounded = False  # whether they may assign or delete any name
+        self.attributes: set[str] = set()
+        self.is_unbounded = self.may_open_files = False
         self._names: set[str] = set()
         self._names_on_self: defaultdict[str, set[str]] = defaultdict(set)  # by the name of the method's class
 
@@ -39,16 +47,21 @@ class Assignments:
         for each in code_in(code):
             self._add_code(each, self._names_on_self[owner] if is_method else self._names)
 
-    def add_module(self, name: str) -> None:
-        """Add a module that the functions use."""
+    def add_library(self, name: str) -> None:
+        """Add a library's module that the functions use."""
+        package = name.partition(".")[0].lstrip("_")
+        self.may_open_files |= package not in _WITHOUT_FILES
+        if package in ("heapq", "queue"):  # under any name, or through a priority queue
+            self.bypassed.add("list")
         if not _EXACT_WRITERS.isdisjoint(name.split(".")):
             self.bypassed.update(kind.__name__ for kind in PLAIN_CONTAINERS)
 
     def _add_code(self, code: CodeType, on_self: set[str]) -> None:
         is_construction = code.co_name in _CONSTRUCTION
-        self._is_unbounded |= not (is_construction or _REFLECTION.isdisjoint(code.co_names))
-        if not _HEAP_FUNCTIONS.isdisjoint(code.co_names):
-            self.bypassed.add("list")
+        if not _REFLECTION.isdisjoint(code.co_names):
+            self.is_unbounded |= not is_construction
+            self.attributes.update(each for each in code.co_consts if isinstance(each, str))
+        self.may_open_files |= not {"open", "__import__"}.isdisjoint(code.co_names)
         steps = [each for each in dis.get_instructions(code) if each.opname != "EXTENDED_ARG"]
         self._add_tests_of_types(code, steps)
         updated = None  # the attribute of a ``self.x += ...`` that has begun
@@ -56,10 +69,15 @@ class Assignments:
             if step.opname in ("STORE_GLOBAL", "STORE_DEREF"):
                 self._names.add(step.argval)
             elif step.opname in ("DELETE_GLOBAL", "DELETE_DEREF", "DELETE_ATTR"):
-                self._is_unbounded = True
-            elif step.opname == "STORE_ATTR" and not is_construction:
+                self.is_unbounded = True
+            elif step.opname == "STORE_ATTR":
                 is_on_self = _loads_self(previous) or (previous.opname == "SWAP" and step.argval == updated)
-                (on_self if is_on_self else self._names).add(step.argval)
+                if not is_on_self:
+                    self.attributes.add(step.argval)
+                if not is_construction:
+                    (on_self if is_on_self else self._names).add(step.argval)
+            elif step.argval == "at" and (step.opname == "LOAD_METHOD" or "NULL|self" in step.argrepr):
+                self.bypassed.add("ndarray")  # ``numpy.add.at`` writes even to a read-only array
             elif step.opname == "LOAD_ATTR" and previous.opname == "COPY":
                 updated = step.argval if _loads_self(earlier) else None
             elif previous.opname == "LOAD_GLOBAL" and step.opname in _LOADS and step.argval in WRITING_METHODS:
@@ -76,7 +94,7 @@ class Assignments:
     def may_assign(self, names: Iterable[str], kind: type | None = None) -> bool:
         """Return whether a name may be assigned in a namespace, which is that of an instance if ``kind`` is given."""
         own = [self._names_on_self.get(base.__name__, ()) for base in kind.__mro__] if kind else []
-        return self._is_unbounded or any(name in each for name in names for each in (self._names, *own))
+        return self.is_unbounded or any(name in each for name in names for each in (self._names, *own))
 
 
 def code_in(code: CodeType) -> Iterator[CodeType]:

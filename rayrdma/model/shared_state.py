@@ -1,4 +1,4 @@
-"""Refuses a protocol whose processes share a Python variable, such as a dict in the class body.
+"""Refuses a protocol whose processes share a Python variable, such as a dict in the class body, or a file.
 
 The processes of one interpreter would communicate through it, and those on different nodes would not. The guard
 records every variable that the protocol's own code can name, and all objects in them, and compares them at the end.
@@ -9,6 +9,7 @@ mutable objects, and the variables that some code assigns. Most protocols have n
 
 from __future__ import annotations
 
+import builtins
 import dis
 import random
 import sys
@@ -21,7 +22,15 @@ from enum import Enum
 from functools import cached_property, lru_cache, partial
 from importlib.util import module_from_spec
 from itertools import chain
-from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType, SimpleNamespace
+from types import (
+    BuiltinFunctionType,
+    FunctionType,
+    MethodDescriptorType,
+    MethodType,
+    ModuleType,
+    SimpleNamespace,
+    WrapperDescriptorType,
+)
 from typing import Any, NamedTuple
 
 import msgspec
@@ -32,18 +41,30 @@ from .containers import Containers, holds_same, items_of
 from .errors import ProtocolError
 from .memos import Memos, cached_calls, slots_of
 from .native_state import NativeState, has_native_state, is_stateless
+from .shared_files import FileUse, record_uses, shared_file
 from .source_location import is_library_file
 from .write_traps import PLAIN_CONTAINERS, WRITING_METHODS, WriteTraps
 
-MAX_COPIED_ITEMS = 256
+MAX_COPIED_ITEMS = 32
 """A variable with more items gets write traps, because comparing it after every event would be slower."""
 _MISSING = object()
+_IS_HEAP_TYPE = 1 << 9
+_OF_PYTHON = frozenset(("modules", "path", "meta_path", "path_importer_cache", "stdout", "stderr"))
+"""The attributes of `sys` that an import or a ``print`` changes."""
 _GLOBAL_GENERATOR = random.choice.__self__  # type: ignore[attr-defined]
 _ATOMS = frozenset((type(None), bool, int, float, str, bytes))
 
 
 class SharesState(ProtocolError):
     """A protocol has changed a variable that its processes share, so no run of it shows anything."""
+
+    @classmethod
+    def of(cls, protocol: type, name: str) -> SharesState:
+        """Return the error for the variable or file that ``name`` describes."""
+        return cls(
+            f"{getattr(protocol, 'name', '')} changes {name}, which its processes would share; "
+            "keep state on self, or record it with process.note"
+        )
 
 
 class _Watched(NamedTuple):
@@ -64,6 +85,7 @@ class SharedState:
 
     Attributes:
         is_sampling: whether the engine must call `sample` between the steps of any two processes.
+        file_uses: the files that processes have opened in the latest run.
     """
 
     def __init__(self, protocol: type) -> None:
@@ -83,6 +105,7 @@ class SharedState:
         self._alarm = ChangeAlarm(WriteTraps())
         self._has_new_code = self._has_grown = False
         self.is_guarding = self.is_sampling = False
+        self.file_uses: set[FileUse] = set()
         self._record_pending()
 
     def _record_pending(self) -> None:
@@ -105,6 +128,10 @@ class SharedState:
         """Whether all variables are as they were recorded, and no run has added what a cache may have dropped since."""
         return not self._has_grown and all(each.is_unchanged() for each in self._watched)
 
+    def watch_files(self) -> None:
+        """Record the files that processes open until the guard ends. Most protocols cannot, and need no audit hook."""
+        record_uses(self.file_uses if self._assignments.may_open_files else None)
+
     @contextmanager
     def guard(self) -> Iterator[None]:
         """Raise SharesState if the block changes a variable. That replaces its own error, which may be a result.
@@ -122,11 +149,12 @@ class SharedState:
                 yield
             except ProtocolError as error:
                 if name := self._alarm.traps.written_array(error):
-                    raise self._refusal(name) from error
+                    raise SharesState.of(self._protocol, name) from error
                 raise
             finally:
                 self.is_guarding = self.is_sampling = False
                 self._alarm.traps.remove()
+                record_uses(None)
         except Exception:
             self._check()
             raise
@@ -151,6 +179,7 @@ class SharedState:
                 each.arm(self._alarm)
 
     def _arm(self) -> None:
+        self.watch_files()
         self._alarm = ChangeAlarm(self._alarm.traps)
         for each in self._watched:
             each.arm(self._alarm)
@@ -162,25 +191,20 @@ class SharedState:
         return self._sizes[name] > MAX_COPIED_ITEMS
 
     def _arm_containers(self, named: list[tuple[str, Any]], alarm: ChangeAlarm) -> None:
+        others: list[tuple[str, Any]] = []
         for name, container in named:
-            may_trap = self._is_large(name) and type(container).__name__ not in self._assignments.bypassed
-            if may_trap and alarm.traps.add_container(container):
-                continue
-            if container.__class__ in PLAIN_CONTAINERS:
-                alarm.add_copy(container)
-            else:
-                alarm.tests.append(Containers([name], [container]).is_unchanged)
+            if container.__class__ in PLAIN_CONTAINERS and type(container).__name__ in self._assignments.bypassed:
+                alarm.add_copy(container)  # of any size, because `==` is fast enough even for a large one
+            elif not (self._is_large(name) and alarm.traps.add_container(container)):
+                others.append((name, container))
+        if others:  # like a trap, this notices an equal item and another order
+            alarm.tests.append(Containers([name for name, _ in others], [each for _, each in others]).is_unchanged)
 
     def _check(self) -> None:
         # Undo the changes. Otherwise the next run could write the same values again, and seem to change nothing.
-        if names := [name for each in self._watched if not each.is_unchanged() and (name := each.undo())]:
-            raise self._refusal(names[0])
-
-    def _refusal(self, name: str) -> SharesState:
-        return SharesState(
-            f"{getattr(self._protocol, 'name', '')} changes {name}, which its processes would share; "
-            "keep state on self, or record it with process.note"
-        )
+        names = [name for each in self._watched if not each.is_unchanged() and (name := each.undo())]
+        if name := names[0] if names else shared_file(self.file_uses):
+            raise SharesState.of(self._protocol, name)
 
     def _is_own(self, module: str) -> bool:
         if module.partition(".")[0] in self._packages:
@@ -189,13 +213,19 @@ class SharedState:
         # An actor has no module for code that was sent to it by value.
         return not is_library_file(file) if file else module not in sys.modules and not module.startswith("rayrdma.")
 
+    def _add_library(self, module: str) -> None:
+        if module in sys.modules and not self._is_own(module):
+            self._assignments.add_library(module)
+
     def _visit(self, name: str, value: Any) -> None:
         if isinstance(value, FunctionType | BuiltinFunctionType | type):
-            self._assignments.add_module(str(value.__module__))
+            self._add_library(str(value.__module__))
         if isinstance(value, FunctionType):
             self._visit_function(value)
         elif isinstance(value, classmethod | staticmethod | MethodType | BuiltinFunctionType):
             self._visit_method(name, value)
+        elif isinstance(value, MethodDescriptorType | WrapperDescriptorType):  # such as ``append = list.append``
+            self._assignments.bypassed.add(value.__objclass__.__name__)
         elif isinstance(value, property | cached_property | partial):
             self._add(name, *(getattr(value, part, None) for part in ("fget", "fset", "func", "args", "keywords")))
         elif isinstance(value, type):
@@ -206,8 +236,13 @@ class SharedState:
             elif self._is_own(value.__module__):
                 self._add(name, *(base for base in value.__bases__ if base not in PLAIN_CONTAINERS))
                 self._visit_attributes(value, f"the class attribute {value.__name__}.{{}}")
+            elif value.__flags__ & _IS_HEAP_TYPE:  # any other class is immutable
+                self._visit_library(value, f"the class attribute {value.__name__}.{{}}")
+                self._add_planted(value, vars(value) if value in self._protocol.__mro__ else ())
         elif isinstance(value, ModuleType):
-            self._assignments.add_module(value.__name__)  # `_visit_function` knows which of its variables are used
+            if not self._is_own(value.__name__):  # `_visit_function` knows which of its variables are used
+                self._assignments.add_library(value.__name__)
+                self._visit_library(value, f"the attribute {value.__name__}.{{}}")
         elif hasattr(type(value), "cache_info"):
             self._visit_cache(value)
         elif isinstance(value, dict | list | set | deque):
@@ -220,6 +255,28 @@ class SharedState:
             self._visit_array(name, value)
         elif not type(value).__module__.startswith("rayrdma."):
             self._visit_instance(name, value)
+
+    def _visit_library(self, owner: Any, label: str) -> None:
+        """Watch the attributes that the protocol's code may set on a library's module or class."""
+        code, namespace = self._assignments, vars(owner)
+
+        def is_librarys_change(name: str, earlier: Any) -> bool:
+            is_new = earlier is _MISSING and not name.startswith("_") and "__getattr__" not in namespace
+            return not (name in code.attributes or (code.is_unbounded and is_new))
+
+        def may_change(names: Iterable[str]) -> bool:
+            return code.is_unbounded or not code.attributes.isdisjoint(names)
+
+        assign, delete = partial(setattr, owner), partial(delattr, owner)
+        self._watch_namespace(label, namespace, assign, delete, None, is_librarys_change, may_change)
+
+    def _add_planted(self, owner: Any, names: Iterable[str]) -> None:
+        """Add the containers and own objects that the user may have put on a library's module or class earlier."""
+        for name in sorted(vars(owner).keys() & names):
+            value = vars(owner)[name]
+            may_be_planted = type(value) in (*PLAIN_CONTAINERS, SimpleNamespace) or self._is_own(type(value).__module__)
+            if may_be_planted and not name.startswith("_") and not (owner is sys and name in _OF_PYTHON):
+                self._add(f"the attribute {owner.__name__}.{name}", value)
 
     def _visit_method(self, name: str, method: Any) -> None:
         owner = getattr(method, "__self__", None)
@@ -239,18 +296,20 @@ class SharedState:
             return memoryview(value).tobytes() == before
 
         def arm(alarm: ChangeAlarm) -> None:
-            if not (self._is_large(name) and alarm.traps.add_array(name, value)):
+            may_trap = self._is_large(name) and "ndarray" not in self._assignments.bypassed
+            if not (may_trap and alarm.traps.add_array(name, value)):
                 alarm.tests.append(is_unchanged)
 
         with suppress(ValueError, TypeError):  # not every array offers a view
             before = memoryview(value).tobytes()
             if not isinstance(value, Hashable):  # unlike one of NumPy's numbers
-                self._sizes[name] += 1 + len(before) // 64  # bytes are compared much faster than objects
+                self._sizes[name] += 1 + len(before) // 512  # bytes are compared much faster than objects
                 self._watched.append(_Watched(is_unchanged, lambda: name, arm))
 
     def _visit_instance(self, name: str, instance: Any) -> None:
         kind = type(instance)
         is_own = self._is_own(kind.__module__) or is_dataclass(instance) or isinstance(instance, SimpleNamespace)
+        self._add_library(kind.__module__)
         if not is_own and is_stateless(instance):
             return
         self._add(name, kind)
@@ -389,15 +448,22 @@ class SharedState:
         names = {name for each in code_in(code) for name in each.co_names}
         modules = [each for each in map(function.__globals__.get, names) if isinstance(each, ModuleType)]
         for imported in dict.fromkeys(_imported_names(function)):
-            self._assignments.add_module(imported)
             if isinstance(module := sys.modules.get(imported), ModuleType):
                 modules.append(module)
             else:
                 self._watch_import(imported, names)
+        for module in modules:  # this grows by the submodules that the code names, such as ``os.path``
+            self._add(module.__name__, module)
+            named = map(vars(module).get, sorted(names))
+            modules += [each for each in named if isinstance(each, ModuleType) and each not in modules]
         if "environ" in names:  # the one variable of a library's module that programs commonly write
             self._add("os.environ", *(vars(each.environ)["_data"] for each in modules if each.__name__ == "os"))
-        for namespace in function.__globals__, *(vars(each) for each in modules if self._is_own(each.__name__)):
-            self._visit_globals(namespace, names)
+        self._visit_globals(function.__globals__, names)
+        for module in builtins, *modules:
+            if self._is_own(module.__name__):
+                self._visit_globals(vars(module), names)
+            else:
+                self._add_planted(module, names)
 
     def _visit_globals(self, namespace: dict[str, Any], names: set[str]) -> None:
         self._names.setdefault(id(namespace), (namespace, set()))[1].update(names)
@@ -422,6 +488,7 @@ class SharedState:
         def is_unchanged() -> bool:
             return self.is_guarding or imported not in sys.modules
 
+        self._assignments.add_library(imported)  # it is unknown yet whose it is
         self._imports.append((imported, add_module))
         self._watched.append(_Watched(is_unchanged, undo, lambda alarm: None))
 
@@ -542,6 +609,9 @@ def _latest_record(protocol: type) -> list[SharedState]:
 def shared_state_of(protocol: type) -> SharedState:
     """Return a current record. A search asks before every run, so the previous record is kept while it is true."""
     latest = _latest_record(protocol)
-    if not (latest[0].is_guarding or latest[0].is_current):
-        latest[0] = SharedState(protocol)
+    if not latest[0].is_guarding:
+        if not latest[0].is_current:
+            latest[0] = SharedState(protocol)
+        latest[0].file_uses = set()
+        latest[0].watch_files()  # the protocol's constructors run before the guard
     return latest[0]

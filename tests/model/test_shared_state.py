@@ -1,5 +1,7 @@
 """A protocol whose processes share a Python variable is refused by name."""
 
+import bisect
+import builtins
 import collections
 import dataclasses
 import enum
@@ -9,6 +11,8 @@ import io
 import itertools
 import logging
 import marshal
+import math
+import operator
 import os
 import pathlib
 import pickle
@@ -17,9 +21,12 @@ import queue
 import random
 import re
 import sqlite3
+import subprocess
+import sys
 import threading
 import types
 from copy import deepcopy
+from heapq import heappush as push
 
 import networkx
 import numpy as np
@@ -27,7 +34,7 @@ import pandas as pd
 import pytest
 
 from rayrdma import Experiment, Protocol, Record, ScalingConfig, Value, explore
-from rayrdma.model import write_traps
+from rayrdma.model import shared_state, write_traps
 from rayrdma.model.errors import ProtocolError
 from rayrdma.model.shared_state import SharedState, shared_state_of
 from tests.model import hand  # noqa: F401  a module that is first imported in a run has its own test
@@ -94,6 +101,10 @@ def import_and_change(value):
     HandProcess.marked = value
 
 
+def set_on_math(value):
+    math.shared = value
+
+
 class Base(Protocol):
     name = "mine"
     needs_memories = elects = False
@@ -126,6 +137,13 @@ SHARING = {
     "the cached result of registry": lambda self, value: registry("a", size=1).setdefault(0, value),
     "an attribute of the function remember": lambda self, value: vars(remember).update(last=value),
     "the class attribute HandProcess.marked": lambda self, value: import_and_change(value),
+    "the attribute math.shared": lambda self, value: set_on_math(value),
+    r"the attribute math.p0": lambda self, value: setattr(math, f"p{self.process.id}", value),
+    "the attribute numpy.shared": lambda self, value: setattr(np, "shared", value),
+    "the attribute posixpath.shared": lambda self, value: setattr(os.path, "shared", value),
+    "the attribute builtins.shared": lambda self, value: setattr(builtins, "shared", value),
+    "the class attribute Protocol.shared": lambda self, value: setattr(Protocol, "shared", value),
+    "the class attribute Record.shared": lambda self, value: setattr(Record, "shared", value),
 }
 
 
@@ -200,6 +218,7 @@ UNDONE = {
     "QUEUE": (lambda: QUEUE.put(1), lambda: QUEUE.get()),
     "SIMPLE_QUEUE": (lambda: SIMPLE_QUEUE.put(1), lambda: SIMPLE_QUEUE.get()),
     "LOCAL": (lambda: setattr(LOCAL, "first", 1), lambda: delattr(LOCAL, "first")),
+    "math.shared": (lambda: set_on_math(1), lambda: delattr(math, "shared")),
     "LOCK": (lambda: LOCK.acquire(blocking=False), lambda: LOCK.release()),
     "FROZEN": (lambda: FROZEN["inner"].append(1), lambda: FROZEN["inner"].pop()),
 }
@@ -220,6 +239,139 @@ def test_a_late_change_that_is_undone_at_the_next_event_is_refused(name):
 
     with pytest.raises(ProtocolError, match=f"changes the [a-z ]+ {name}"):
         Experiment(Late).run()
+
+
+@pytest.mark.parametrize("owner", [math, builtins, Protocol])
+def test_a_container_that_was_put_on_a_library_before_the_run_is_watched(owner, monkeypatch):
+    class Mine(Base):
+        def act(self, value):
+            board = getattr(self, "planted", None)
+            if board is None:
+                board = math.planted if self.on_math else planted  # noqa: F821
+            board.append(value)
+
+    monkeypatch.setattr(owner, "planted", [], raising=False)
+    Mine.on_math = owner is math
+    with pytest.raises(ProtocolError, match=rf"changes the attribute {owner.__name__}\.planted"):
+        Experiment(Mine).run()
+
+
+def replace_file(path):
+    path.with_suffix(".new").write_text("a")
+    path.with_suffix(".new").replace(path)
+
+
+FILE_USES = {
+    "writes": lambda path: path.write_text("a"),
+    "appends": lambda path: open(path, "a").close(),
+    "replaces": replace_file,
+    "reads": lambda path: path.read_text(),
+    "updates": lambda path: open(path, "r+").close(),
+    "nothing": lambda path: None,
+}
+
+
+@pytest.mark.parametrize(
+    ("first", "others", "is_refused"),
+    [
+        ("writes", "reads", True),
+        ("replaces", "reads", True),
+        ("reads", "appends", True),
+        ("updates", "updates", True),
+        ("appends", "appends", False),
+        ("writes", "writes", False),
+        ("reads", "reads", False),
+        ("updates", "nothing", False),
+    ],
+)
+def test_a_file_that_one_process_writes_and_another_reads_is_refused(first, others, is_refused, tmp_path):
+    (path := tmp_path / "board").write_text("a")
+
+    class Mine(Base):
+        def act(self, value):
+            FILE_USES[others if self.process.id else first](path)
+
+    class Constructs(Mine):
+        def __init__(self, process):
+            super().__init__(process)
+            Mine.act(self, None)
+
+        def act(self, value):
+            pass
+
+    for start in Experiment(Mine).run, functools.partial(explore, Mine, 5), Experiment(Constructs).run:
+        if is_refused:
+            with pytest.raises(ProtocolError, match=f"changes the file {path}, which its processes would share"):
+                start()
+        else:
+            assert start().exit_code == 0
+
+
+def test_a_protocol_that_cannot_open_files_installs_no_audit_hook():
+    script = (
+        "import rayrdma; from rayrdma.model import shared_files\n"
+        "for each in 'paxos', 'examples/own_protocol.py:CompareAndSwap': rayrdma.Experiment(each).run()\n"
+        "assert not shared_files._listeners"
+    )
+    subprocess.run([sys.executable, "-c", script], check=True, cwd=pathlib.Path(__file__).parents[2])
+
+
+APPEND = list.append
+WRITES = {
+    "append": (lambda n: [*range(n)], lambda t: t.append(0), lambda t: t.pop()),
+    "equal item": (lambda n: [*range(n)], lambda t: t.__setitem__(1, True), lambda t: t.__setitem__(1, 1)),
+    "operator": (lambda n: [*range(n)], lambda t: operator.iadd(t, [0]), lambda t: operator.delitem(t, -1)),
+    "insort": (lambda n: [*range(n)], lambda t: bisect.insort(t, -1), lambda t: t.pop(0)),
+    "heap": (lambda n: [*range(n)], lambda t: push(t, 10**6), lambda t: t.pop()),
+    "alias": (lambda n: [*range(n)], lambda t: APPEND(t, 0), lambda t: t.pop()),
+    "unbound": (lambda n: [*range(n)], lambda t: list.append(t, 0), lambda t: t.pop()),
+    "order": (
+        lambda n: dict.fromkeys(range(n)),
+        lambda t: t.update({0: t.pop(0)}),
+        lambda t: t.update({key: t.pop(key) for key in [*t][:-1]}),
+    ),
+    "set": (lambda n: {*range(n)}, lambda t: t.add(-1), lambda t: t.remove(-1)),
+    "deque": (lambda n: collections.deque(range(n)), lambda t: t.rotate(1), lambda t: t.rotate(-1)),
+    "priority queue": (lambda n: priority_queue(n), lambda t: t._put(-1), lambda t: t._get()),
+    "counter": (lambda n: collections.Counter(range(n)), lambda t: t.update([0]), lambda t: t.subtract([0])),
+    "bytes": (bytearray, lambda t: t.append(0), lambda t: t.pop()),
+    "array": (lambda n: np.zeros(64 * n), lambda t: t.fill(1), lambda t: t.fill(0)),
+    "ufunc": (lambda n: np.zeros(64 * n), lambda t: np.add.at(t, 0, 1), lambda t: np.add.at(t, 0, -1)),
+}
+
+
+def priority_queue(n):
+    shared = queue.PriorityQueue()
+    shared.queue += range(n)
+    return shared
+
+
+@pytest.mark.parametrize("size", [3, 4 * shared_state.MAX_COPIED_ITEMS])
+@pytest.mark.parametrize("name", WRITES)
+def test_size_does_not_decide_which_undone_change_is_refused(name, size):
+    create, change, undo = WRITES[name]
+    table = create(size)
+
+    class Mine(Base):
+        def act(self, value):
+            if self.process.id < 2:
+                (undo if self.process.id else change)(table)
+
+    with pytest.raises(ProtocolError, match="changes the variable table"):
+        Experiment(Mine).run()
+
+
+@pytest.mark.parametrize("error", [KeyboardInterrupt, ValueError])
+def test_a_run_that_fails_leaves_no_trap_behind(error):
+    rows, numbers = [[each] for each in range(1000)], np.zeros(100_000)
+
+    class Fails(Base):
+        def act(self, value):
+            raise error(f"trapped: {not numbers.flags.writeable}, {len(rows)}")
+
+    with pytest.raises((KeyboardInterrupt, ProtocolError), match="trapped: True"):
+        Experiment(Fails).run()
+    assert ({*map(type, (rows, *rows))}, numbers.flags.writeable) == ({list}, True)
 
 
 def test_the_environment_may_be_read_but_not_changed(monkeypatch):

@@ -254,7 +254,8 @@ class ProcessGroup:
         processes = [self.report(id) for id in self._scheduler.processes]
         applied = self._faults.take_applied()
         files = used_files() if self._scenario.watches_files else {}
-        return HostReport(processes, crashed, applied, self._scheduler.last_active_s, dict(self._channel.sent), files)
+        sent, uses = dict(self._channel.sent), self._scheduler.shared_state.file_uses.copy()
+        return HostReport(processes, crashed, applied, self._scheduler.last_active_s, sent, files, uses)
 
     def traced(self) -> ActorTrace:
         """Return what a traced round has recorded besides the processes' own events."""

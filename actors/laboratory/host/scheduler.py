@@ -54,7 +54,7 @@ class Scheduler:
         self.processes = processes
         self.router = router
         self.turns = 0
-        self._shared_state = shared_state
+        self.shared_state = shared_state
         self.current: int | None = None
         self.unfinished = {id for id, process in processes.items() if process.instead is None}
         self.timed: set[int] = set()
@@ -156,8 +156,8 @@ class Scheduler:
                 self._run_protocol(id, process)
             finally:
                 self.current = None
-            if self._shared_state.is_sampling:
-                self._shared_state.sample()
+            if self.shared_state.is_sampling:
+                self.shared_state.sample()
         self._record_state(id, process)
 
     def _run_protocol(self, id: int, process: HostedProcess) -> None:

@@ -150,6 +150,25 @@ def test_a_result_says_when_its_round_was_stopped(is_settled, timeout):
     assert (result.round_log[0].stopped_at > 0.9 * timeout) == is_settled
 
 
+@pytest.mark.parametrize("per_actor", [1, 2])
+def test_a_file_may_be_a_log_but_not_a_channel(per_actor, tmp_path):
+    path = str(tmp_path / "board")
+
+    class Logs(Base):
+        mode = "a"
+
+        async def propose(self, value):
+            open(path, self.mode if self.process.id else "a").close()
+            self.process.decide("v0")
+
+    class Reads(Logs):
+        mode = "r"
+
+    assert run(Logs, per_actor=per_actor).verdict == "decided"
+    with pytest.raises(ProtocolError, match=f"changes the file {path}"):
+        run(Reads, per_actor=per_actor)
+
+
 def test_a_stop_from_the_start_shifts_no_later_fault():
     class Timing(Base):
         async def propose(self, value):

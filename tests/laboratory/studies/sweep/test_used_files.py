@@ -106,9 +106,9 @@ def test_a_module_that_was_missing_counts_once_it_exists():
 
 
 def test_what_a_point_writes_does_not_count():
-    write("pathlib.Path('log').write_text('x' * self.process.n) and pathlib.Path('log').read_text()")
+    write("(log := pathlib.Path(f'log{self.process.id}')).write_text('x' * self.process.n) and log.read_text()")
     assert sweep().verdicts == {"decided": 2}
-    Path("log").unlink()
+    Path("log0").unlink()
     assert sweep().new_runs == 0
 
 
