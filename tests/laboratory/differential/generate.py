@@ -92,6 +92,7 @@ ERRORS = [
 SHARING = [
     ("self.heard[me] = value", "changes the class attribute Generated.heard"),
     ("SEEN.append(value)", "changes the global SEEN"),
+    ("os.shared = value", "changes the attribute os.shared"),
 ]
 TWISTS = (
     "none", "error", "sharing", "dissent", "hasty", "returns", "hangs", "settles", "endless", "own slots", "slots",
@@ -233,7 +234,8 @@ def _twist(case, rng, culprit, attributes):
             end = by_culprit("self.settled = True\nawait process.event()", end)
         case "unsettles":
             attributes["goes_on"] = True
-            naps = f"for _ in range({rng.randint(1, 3)}):\n    await process.sleep(200)"
+            count, nap = rng.choice(((1, 200), (3, 200), (150, 1)))
+            naps = f"for _ in range({count}):\n    await process.sleep({nap})"
             end = by_culprit(f'self.settled = True\n{naps}\nvalue = "other"', end) + "\nawait process.event()"
             case.verdict = case.search = "violated"
         case "settles and beats":
