@@ -122,12 +122,14 @@ class Names:
 
     def _kept_variables(self, cls: type) -> Iterator[Variable]:
         for namespace, keeper in _methods_of(cls):
-            yield from self._globals_on(self._uses.changes_kept_by(keeper), namespace, cls, ())
+            changed, released = (self._globals_on(each, namespace, cls, ()) for each in self._uses.uses_kept_by(keeper))
+            yield from (Variable(place, True, lookups, math.inf) for place, lookups in changed)
+            yield from (Variable(place, True, math.inf, lookups) for place, lookups in released)
 
     def _globals_on(
         self, paths: set[Path], namespace: dict[str, Any], cls: type, callers: tuple[object, ...]
-    ) -> Iterator[Variable]:
-        """Yield the globals with which some paths begin, also through the results of the user's functions."""
+    ) -> Iterator[tuple[Place, int]]:
+        """Yield the global with which each path begins, also through a function's result, and its number of lookups."""
         for first, *rest in paths:
             name = first.removesuffix(RESULT)
             value = namespace.get(name, getattr_static(cls, name, None) if name != first else None)
@@ -137,7 +139,7 @@ class Names:
             elif (name == first or type(value) is CACHED) and type(value) not in ATOMS and not is_cache(name):
                 place = Place(namespace, name, f"the global {name}", self._known.origin(namespace.get("__name__")))
                 if place.origin is Origin.USER:
-                    yield Variable(place, True, rest.count(ITEM), math.inf)
+                    yield place, rest.count(ITEM)
 
     def _add(self, place: Place, may_store: bool = True) -> None:
         # The closure of a dataclass's ``__init__`` has the user's default factories under generated names.

@@ -5,8 +5,8 @@ only has a summary, such as an array, is refused but not undone.
 
 These changes are not found:
 
-* Those through a reference that the instance holds, unless one of its methods has stored that, and another stores into
-  it, as in ``self.row = find(key)`` and ``self.row["n"] += 1``. Finding all would compare every table in every call.
+* Those through a reference that the instance holds, unless one method stores that, as in ``self.row = find(key)``, and
+  another changes it or passes it on. Finding one inside another object would compare every table in every call.
 * Those inside a known library's containers, such as ``sys.path``, and those that its functions make in its objects,
   unless `summaries` or `_HELD_ATTRIBUTES` covers them, or `uses` takes the call for a store. Nothing tells such a
   change from a cache. The same goes for an Enum's members.

@@ -84,19 +84,19 @@ class Uses:
         self.returned = {each for path in self.returned for each in self._origins(path) if self._is_outside(each)}
         self._kept = {each for to, value in self._kept for each in product(self._origins(to), self._origins(value))}
         # After ``self.row = ROWS[key]``, a store into ``self.row`` is one into the table.
-        self._targets |= {path for path in self._targets_behind(self) if not path[0].endswith(RESULT)}
+        self._targets |= {path for path in self._behind(self._targets) if not path[0].endswith(RESULT)}
 
-    def _targets_behind(self, keeper: Uses) -> set[Path]:
-        aliases = [(place, value) for place, value in keeper._kept if value not in (_NEW, _UNKNOWN)]
-        paths = self._targets
+    def _behind(self, paths: set[Path]) -> set[Path]:
+        """Return what some paths lead to through the values that this function keeps."""
+        aliases = [(place, value) for place, value in self._kept if value not in (_NEW, _UNKNOWN)]
         return {value + path[len(place) :] for place, value in aliases for path in paths if path[: len(place)] == place}
 
     def _is_outside(self, path: Path) -> bool:
         return path[0] not in self._code.co_varnames
 
-    def changes_kept_by(self, keeper: Uses) -> set[Path]:
-        """Return the paths of what another method keeps in ``self``, and this one changes there."""
-        return {*filter(keeper._is_outside, self._targets_behind(keeper))}
+    def uses_kept_by(self, keeper: Uses) -> tuple[set[Path], ...]:
+        """Return the paths of what another method keeps in ``self``: those that this one changes, and passes on."""
+        return tuple({*filter(keeper._is_outside, keeper._behind(each))} for each in (self._targets, self._released))
 
     def lookups_before_store(self, name: str) -> float:
         """Return how many lookups lead from a name to what the function changes; infinite if it changes nothing."""

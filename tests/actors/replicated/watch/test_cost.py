@@ -116,6 +116,9 @@ class Shop:
     def change_of_a_found_row(self, n):
         self.found["price"] += n
 
+    def change_of_a_row_in_a_helper(self, n):
+        increase(self.found, "price")
+
     def change_of_a_cached_result(self, n):
         self.configuration["price"] += n
 
@@ -162,7 +165,7 @@ def test_a_change_of_a_large_table_is_undone(method, monkeypatch):
     assert (ROWS[1], PRICES[1]) == ({"price": 1}, 1)
 
 
-@pytest.mark.parametrize("kept", ["kept_row", "found_row", "cached_result"])
+@pytest.mark.parametrize("kept", ["kept_row", "found_row", "row_in_a_helper", "cached_result"])
 def test_a_change_of_a_value_that_an_earlier_call_has_kept_is_undone(kept, monkeypatch):
     monkeypatch.setitem(ROWS, 1, {"price": 1})
     shop, watch = Shop(), hook.ProfileHook(Execution())
