@@ -34,7 +34,7 @@ from rayrdma.actors.replicated.code.class_inspection import Returns, check_metho
 from rayrdma.actors.replicated.code.importer import hosted_actors
 from rayrdma.actors.replicated.code.ray_guard import SkippedCall
 from rayrdma.actors.replicated.code.shipped_modules import absent_actors, imports_for_actor, running_imports
-from rayrdma.actors.replicated.directory.deletion import delete_orphans, parents_in
+from rayrdma.actors.replicated.directory.deletion import delete_orphans, delete_unrestored, parents_in
 from rayrdma.actors.replicated.directory.durability import require_any_storage
 from rayrdma.actors.replicated.directory.history import protect_history
 from rayrdma.actors.replicated.directory.killing import end_actor, keeps_data
@@ -59,7 +59,7 @@ from rayrdma.actors.replicated.spec.arguments import pack_checked_arguments
 from rayrdma.actors.replicated.spec.names import NAMESPACE_SEPARATOR, check_actor_name
 from rayrdma.actors.replicated.spec.ray_options import check_call_options
 from rayrdma.actors.replicated.spec.status import Status
-from rayrdma.model.errors import UsageError, require_flags
+from rayrdma.model.errors import EnvironmentProblem, UsageError, require_flags
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.coroutines.named_calls import id_options
 from rayrdma.replication.state_machine.context import forbid_in_method, in_released_command, in_replicated_method
@@ -257,7 +257,7 @@ class Handle(Generic[T_co]):
             self._router.require_probe()  # otherwise the handle's next write would have an unknown outcome
             return withdraw_proxy(self._info)
         router, is_moving = self._router, False
-        # Only an actor's own processes delete its stored data, so a stored actor that is not running is restored first.
+        # An actor's own processes run its finalizers, so a stored actor that is not running is restored first.
         if can_restore(self._info):
             # Ignore a failed lookup. ACTOR_GONE_ERRORS mean that the actor was already stopped, and Moved that another
             # cluster owns it. After MoveFailed or a timeout, fall back to stopping it at its last known location.
@@ -266,6 +266,13 @@ class Handle(Generic[T_co]):
                     router = router.locate(LOCATE_BEFORE_STOP_TIMEOUT_S)
             except (MoveFailed, GetTimeoutError):
                 is_moving = bool(router.ref.method_suffix)
+            except (
+                EnvironmentProblem
+            ):  # the restore is refused, as for a missing variable, which deleting does not need
+                if keep_history or router.ref.method_suffix or router.ref.spec.storage is None:
+                    raise
+                run_in_cluster(delete_unrestored, find_receiver, router.ref.name, router.ref.spec)
+                return withdraw_proxy(router.ref)
         if keep_history:
             protect_history(router.ref)
         ref = router.ref

@@ -9,9 +9,11 @@ from typing import TypeAlias
 
 from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
 from rayrdma.actors.replicated.directory.children import possible_parents, read_children, store_children
-from rayrdma.actors.replicated.persistence.interrupted_moves import was_stopped
+from rayrdma.actors.replicated.persistence.interrupted_moves import delete_stored_copy, was_stopped
 from rayrdma.actors.replicated.persistence.pool_listing import list_members
 from rayrdma.actors.replicated.persistence.pool_replay import read_stored_state
+from rayrdma.actors.replicated.persistence.records import read_description
+from rayrdma.actors.replicated.persistence.storage_config import resolve_storage
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, OwnedElsewhere
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.state_machine.outbox_records import Receiver
@@ -46,6 +48,15 @@ def delete_orphans(find: Find, parent: Receiver, spec: ActorSpec) -> None:
             _delete_children(find, parent, spec)
 
 
+def delete_unrestored(find: Find, name: str, spec: ActorSpec) -> None:
+    """Delete a stand-alone actor or a pool that cannot be restored, with its unnamed children. No finalizer runs."""
+    assert spec.storage is not None
+    parents = parents_in(name, spec)
+    delete_stored_copy(spec.storage.name, spec.storage.place, spec.origin)
+    for parent in parents:
+        _delete_children(find, parent, spec)
+
+
 def delete_children_of_expired(find: Find, spec: ActorSpec, names: dict[str, str]) -> None:
     """Do what `delete_orphans` does for actors whose ttl has run out. Their ``names`` are by actor id."""
     if spec.storage is None or spec.is_primitive:
@@ -63,7 +74,15 @@ def delete_children_of_expired(find: Find, spec: ActorSpec, names: dict[str, str
 def _delete_children(find: Find, parent: Receiver, spec: ActorSpec) -> None:
     if children := read_children(parent):
         for child in children:
-            if (ref := find(child, spec)) is not None:
+            try:
+                ref = find(child, spec)
+            except EnvironmentProblem:  # its restore is refused
+                storage = resolve_storage(child.name, child.storage_path)
+                if storage is None or read_description(storage.place) is None:  # it is in a pool, which others need
+                    raise
+                ref = None
+                delete_stored_copy(child.name, storage.place, child.origin)
+            if ref is not None:
                 ref.stop(is_graceful=True)
             delete_orphans(find, child, spec)
         store_children(parent, [])

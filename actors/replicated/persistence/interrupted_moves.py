@@ -86,7 +86,7 @@ def _clean_up(path: str, record: MemberRecord) -> None:
 
 
 def delete_stored_copy(name: str, path: str, actor_id: str) -> None:
-    """Delete what a failed move has stored of an actor, without restoring it. Leave any other actor at that path alone.
+    """Delete what is stored of an actor, as by a failed move, without restoring it. Leave any other actor alone.
 
     Raises:
         OwnedElsewhere: another cluster is running the actor from that copy.
