@@ -31,6 +31,12 @@ def check_deadlines(cls: type) -> None:
         return
     methods = [*_parsed_methods(functions)]
     flow = _Flow(methods)
+    for method in methods:
+        if name := next(flow.measured_since(method), ""):
+            raise UsageError(
+                f"{cls.__name__}.{method.name} subtracts {name} from `time.monotonic()`, which in a replicated actor "
+                "is not the caller's clock; use `time.time()` on both sides, or pass a duration"
+            )
     if any(map(flow.returns_clock, methods)):  # a caller may pass the actor's own reading back
         return
     for method in methods:
@@ -123,7 +129,74 @@ class _Flow:
     def returns_clock(self, method: _Method) -> bool:
         """Return whether a public method returns a time on the actor's clock."""
         results = (part.value for part in ast.walk(method) if isinstance(part, ast.Return) and part.value)
-        return method.name[0] != "_" and any(self._value(method.name, each).readings == 1 for each in results)
+        values = (self._value(method.name, each) for each in results if not self._is_since_argument(method.name, each))
+        return method.name[0] != "_" and any(each.readings == 1 for each in values)
+
+    def _is_since_argument(self, method: str, part: ast.expr) -> bool:
+        """Return whether an expression is ``now - argument``, or a variable that only such expressions set."""
+        if isinstance(part, ast.Name):
+            sources = [each for _, each in self._sources.get(_key(method, part), ())]
+            return bool(sources) and all(
+                isinstance(each, ast.BinOp) and self._is_since_argument(method, each) for each in sources
+            )
+        if not (isinstance(part, ast.BinOp) and isinstance(part.op, ast.Sub)):
+            return False
+        right = self._value(method, part.right)
+        return self._value(method, part.left) == _Value(1) and bool(right.passed) and right.readings == 0
+
+    def measured_since(self, method: _Method) -> Iterator[str]:
+        """Yield the values of callers that a method subtracts from the clock, and then uses the result as a duration.
+
+        If the value were a duration, the result would be a time, which only the class's own comparisons could use.
+        """
+        if any(map(self.returns_clock, self._methods.values())):
+            return
+        for part in ast.walk(method):
+            for operand in self._durations_in(method, part):
+                if self._is_since_argument(method.name, operand):
+                    source = self._sources[method.name, operand.id][0][1] if isinstance(operand, ast.Name) else operand
+                    assert isinstance(source, ast.BinOp)
+                    yield ast.unparse(source.right)
+
+    def _durations_in(self, method: _Method, part: ast.AST) -> list[ast.expr]:
+        """Return the operands of a statement or a call for which a time on the actor's clock would be useless."""
+        values: list[ast.expr] = []
+        target = None
+        if (isinstance(part, ast.Return) and part.value and method.name[0] != "_" and not self._calls(method.name)) or (
+            isinstance(part, ast.AugAssign) and isinstance(part.op, ast.Add)
+        ):
+            values = [part.value]
+        elif isinstance(part, ast.Assign):
+            target, values = part.targets[0], [part.value]
+        elif isinstance(part, ast.Call) and isinstance(part.func, ast.Attribute) and part.func.attr in _SETTERS:
+            target, values = part.func.value, part.args[-1:]
+        while isinstance(target, ast.Subscript):
+            target = target.value
+        # A class that reads its clock only in such differences has nothing to compare a stored one with.
+        is_own = isinstance(target, ast.Attribute) and ast.unparse(target.value) == "self"
+        if target is not None and not (is_own and self._only_subtracts()):
+            return []
+        return [*map(_unscaled, values)]
+
+    def _calls(self, name: str) -> bool:
+        parts = (part for method in self._methods.values() for part in ast.walk(method))
+        return any(isinstance(part, ast.Attribute) and part.attr == name for part in parts)
+
+    def _only_subtracts(self) -> bool:
+        """Return whether the class uses the clock only to subtract the values of callers from it."""
+        for name, method in self._methods.items():
+            parts = [part for part in ast.walk(method) if isinstance(part, ast.expr)]
+            assignments = (each for each in ast.walk(method) if isinstance(each, ast.Assign))
+            held = {id(each.value) for each in assignments if isinstance(each.targets[0], ast.Name)}
+            minuends = {id(getattr(part, "left", None)) for part in parts if self._is_since_argument(name, part)}
+            modules = {id(each) for part in parts if _is_reading(part) for each in ast.walk(part) if each is not part}
+            for part in (each for each in parts if id(each) not in minuends and id(each) not in modules):
+                is_loaded = isinstance(part, ast.Name) and isinstance(part.ctx, ast.Load)
+                if (is_loaded and self._value(name, part) == _Value(1) and not self._is_since_argument(name, part)) or (
+                    _is_reading(part) and id(part) not in held
+                ):
+                    return False
+        return True
 
     def compared_with_clock(self, method: _Method) -> Iterator[str]:
         """Yield the values of callers that a method compares with the clock, or from which it subtracts a reading."""
@@ -187,6 +260,14 @@ def _options(part: ast.expr) -> list[ast.expr] | None:
     if isinstance(part, ast.Call) and isinstance(part.func, ast.Attribute) and part.func.attr in _GETTERS:
         return [part.func.value, *part.args[1:]]
     return None
+
+
+def _unscaled(part: ast.expr) -> ast.expr:
+    """Return an expression without its rounding and its change of unit."""
+    if isinstance(part, ast.BinOp) and isinstance(part.op, ast.Mult | ast.Div | ast.FloorDiv):
+        return _unscaled(part.right if isinstance(part.left, ast.Constant) else part.left)
+    is_rounded = isinstance(part, ast.Call) and part.args and _called(part) in ("round", "int")
+    return _unscaled(part.args[0]) if isinstance(part, ast.Call) and is_rounded else part
 
 
 def _either(values: list[_Value]) -> _Value:

@@ -129,3 +129,50 @@ class Stopwatch:
 
 def test_a_caller_may_pass_the_actors_own_reading_back():
     check_deadlines(Stopwatch)
+
+
+class ReturnsAge:
+    def work(self, sent):
+        return round(1000 * (time.monotonic() - sent))
+
+
+class CollectsAges:
+    def work(self, job):
+        now = time.monotonic()
+        age = now - job.sent
+        self.ages.append(age)
+
+
+class SumsAges:
+    def __init__(self):
+        self.started = time.monotonic()
+
+    def work(self, sent):
+        self.total += time.monotonic() - sent
+
+
+@pytest.mark.parametrize("kind", [ReturnsAge, CollectsAges, SumsAges])
+def test_the_time_since_a_callers_reading_is_refused(kind):
+    with pytest.raises(rayrdma.UsageError, match=r"work subtracts (job\.)?sent from `time.monotonic"):
+        check_deadlines(kind)
+
+
+class Backdates:
+    def __init__(self, interval):
+        self.last = time.monotonic() - interval
+
+    def cutoff(self, window):
+        return time.monotonic() - window
+
+    def is_due(self, window):
+        return self.last < self.cutoff(window) or time.monotonic() - self.last > 5
+
+
+class Timer(Stopwatch):
+    def age(self, started):
+        return time.monotonic() - started
+
+
+@pytest.mark.parametrize("kind", [Backdates, Timer])
+def test_subtracting_a_duration_or_the_actors_own_reading_passes(kind):
+    check_deadlines(kind)
