@@ -33,8 +33,8 @@ _FOR_CONSTRUCTORS = PatchGroup({
 _FOR_READINGS = PatchGroup({
     "time": readings.counter_patches,
     "posix": readings.pid_patches,
-    "os": readings.environment_patches,
 })  # fmt: skip
+_FOR_VARIABLES = PatchGroup({"os": readings.environment_patches})
 _FOR_METHODS = PatchGroup({
     "time": clock.time_patches,
     "datetime": clock.datetime_patches,
@@ -63,12 +63,19 @@ def install() -> None:
     _FOR_CONSTRUCTORS.acquire()
     _FOR_METHODS.acquire()
     _FOR_READINGS.acquire()
+    _FOR_VARIABLES.acquire()
+
+
+@cache
+def record_variables() -> None:
+    """Make a process that runs only steps fill `readings.READ_VARIABLES`."""
+    _FOR_VARIABLES.acquire()
 
 
 @contextmanager
 def installed() -> Iterator[None]:
     """Do what `install` does, but only for the duration of the ``with`` block."""
-    with _FOR_CONSTRUCTORS.applied(), _FOR_METHODS.applied(), _FOR_READINGS.applied():
+    with _FOR_CONSTRUCTORS.applied(), _FOR_METHODS.applied(), _FOR_READINGS.applied(), _FOR_VARIABLES.applied():
         yield
 
 

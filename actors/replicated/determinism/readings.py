@@ -6,7 +6,7 @@ An environment variable may be a secret. The log has only two bytes of its hash,
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from functools import partial, wraps
+from functools import lru_cache, partial, wraps
 from sys import _getframe
 from types import FrameType, ModuleType
 from typing import Any
@@ -17,14 +17,18 @@ from msgspec import msgpack
 from rayrdma.actors.replicated.determinism.callers import PER_PROCESS_WORK, CallerRule
 from rayrdma.actors.replicated.determinism.in_place import find_builtin, redirect
 from rayrdma.actors.replicated.determinism.patches import Patch, replace_attribute
+from rayrdma.actors.replicated.watch.known import Known, Origin
 from rayrdma.model.source_location import is_library_file
+from rayrdma.process_state import per_process
 from rayrdma.replication.consensus.formats import FORMAT_WITH_READINGS
 from rayrdma.replication.consensus.interface import READ_MOMENT
 from rayrdma.replication.state_machine.context import MethodContext, current_context
 from rayrdma.replication.state_machine.step_inputs import InputCursor
 
 _CALLERS = CallerRule(PER_PROCESS_WORK)
-_LOOKUP_MODULES = "os", "collections.abc", "_collections_abc"
+_LOOKUP_MODULES = "os", "collections.abc", "_collections_abc", "posixpath", "getpass"
+READ_VARIABLES: set[str] = per_process(set)
+"""The environment variables that the user's code has looked up by name in this process."""
 
 
 def _is_logged(context: MethodContext) -> bool:
@@ -32,10 +36,34 @@ def _is_logged(context: MethodContext) -> bool:
     return moment is not READ_MOMENT and moment.format >= FORMAT_WITH_READINGS and _CALLERS.is_method_calling()
 
 
-def _is_users(frame: FrameType, context: MethodContext) -> bool:
-    """Return whether the user's own code is asking. A library needs the real values, as to notice a fork."""
+def _asking_frame(frame: FrameType) -> FrameType:
     while frame.f_globals.get("__name__") in _LOOKUP_MODULES and frame.f_back is not None:
         frame = frame.f_back
+    return frame
+
+
+@lru_cache(maxsize=256)
+def _known(cls: type) -> Known:
+    return Known(cls)
+
+
+def _may_use_variable(frame: FrameType, context: MethodContext) -> bool:
+    """Return whether a variable may show in the state. Those that known libraries read only tune them."""
+    cls: type = type(context.value)
+    return _is_users(frame, context) or _known(cls).origin(frame.f_globals.get("__name__")) is not Origin.KNOWN
+
+
+def _record_name(frame: FrameType, name: str) -> None:
+    code = frame.f_code
+    is_users = not (is_library_file(code.co_filename) or str(frame.f_globals.get("__name__")).startswith("rayrdma."))
+    # ``dict(os.environ)`` looks up every variable, but names none.
+    if is_users and (name in code.co_consts or any(each is name for each in [*frame.f_locals.values()])):
+        READ_VARIABLES.add(name)
+
+
+def _is_users(frame: FrameType, context: MethodContext) -> bool:
+    """Return whether the user's own code is asking. A library needs the real values, as to notice a fork."""
+    frame = _asking_frame(frame)
     package = str(frame.f_globals.get("__name__")).partition(".")[0]
     return package == type(context.value).__module__.partition(".")[0] or not is_library_file(frame.f_code.co_filename)
 
@@ -80,7 +108,10 @@ def environment_patches(os: ModuleType) -> Iterator[Patch]:
 
     @wraps(lookup)
     def checked_lookup(self: Any, key: Any) -> Any:
-        if (context := current_context(None)) is not None and _is_users(_getframe(1), context) and _is_logged(context):
+        frame = _asking_frame(_getframe(1))
+        if type(key) is str and key not in READ_VARIABLES:
+            _record_name(frame, key)
+        if (context := current_context(None)) is not None and _may_use_variable(frame, context) and _is_logged(context):
             value = self._data.get(self.encodekey(key))
             own = -1 if value is None else crc32(value) & 0xFFFF
             if _reading(context, f"${key}", own) != own and (cursor := context.execution.cursor) is not None:

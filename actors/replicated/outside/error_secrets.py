@@ -3,7 +3,9 @@
 `plain_error` drops the objects of libraries. What remains are texts and the user's own objects, in which a secret is
 recognized by its name: that of an environment variable, an attribute, a dict's key, or a parameter of a URL. Under any
 name, it is recognized by an issuer's prefix, or by looking random in a variable or in a client. It is then masked
-wherever it appears. The method's ``except`` block gets the masked copy, so ordinary data must survive.
+wherever it appears. So is the value of any variable in the job's or the actor's ``env_vars``, or that the user's code
+has read, unless its name or its shape marks a path or an identifier.
+The method's ``except`` block gets the masked copy, so ordinary data must survive.
 """
 
 from __future__ import annotations
@@ -16,6 +18,11 @@ from types import SimpleNamespace
 from typing import Any
 from urllib.parse import quote
 
+import ray
+
+from rayrdma.actors.replicated.determinism.readings import READ_VARIABLES
+from rayrdma.actors.replicated.outside.context import outside_method
+from rayrdma.actors.replicated.spec.job_environment import names_in
 from rayrdma.replication.serde.calls import MethodError
 from rayrdma.replication.serde.paths import attributes_of
 from rayrdma.replication.serde.plain_data import is_of_library
@@ -52,6 +59,8 @@ _IDENTIFIER_NAME = re.compile(
 )
 # A UUID, a hash or a ULID has letters of one case, and is a credential only under a name that suggests one.
 _HINT = re.compile(r"(?i)key|secret|token|pass|pwd|auth(?!or\b)|cred|dsn|hook|sign|salt|licen[cs]e|cookie|api")
+_SETTING_NAME = re.compile(r"(?i)(^|_)(region|zone|env(ironment)?|stage|mode|level|table|queue|topic|path|dir|tz)$")
+_PATH = re.compile(r"(/[\w.-]+){2,}/?")
 _FILE = re.compile(r"~?(/[a-z_.-]+)+|[\w~./-]*\.(json|pem|key|crt|p12|txt|ya?ml|csv|parquet)")
 _PAGE_TOKEN = re.compile(r"(?i)(page|pagination|next|continuation)[-_]?token$")
 _RECORD_KEY = re.compile(r"(?i)(sort|partition|cache|object|routing|shard|idempotency)[-_]?key$")
@@ -195,8 +204,27 @@ def secrets_in(name: str, value: str) -> list[str]:
     return [each for each in found if len(each) >= MIN_SECRET_CHARS]
 
 
+def declared_variables() -> tuple[str, ...]:
+    """Return the names of the ``env_vars`` of this process's job and actor."""
+    return outside_method(
+        lambda: names_in(ray.get_runtime_context().runtime_env).variables if ray.is_initialized() else ()
+    )
+
+
+def private_values(names: Iterable[str]) -> dict[str, str]:
+    """Return those of some variables that may be secrets, whatever they look like."""
+    values = {name: environ.get(name, "") for name in names}
+    return {
+        name: value
+        for name, value in values.items()
+        if len(value) >= MIN_SECRET_CHARS and not (_PATH.fullmatch(value) or _FILE.fullmatch(value))
+        if not (_IDENTIFIER_NAME.search(name) or _SETTING_NAME.search(name) or _is_record_key(name, value))
+    }
+
+
 def _with_variables(secrets: Iterable[str]) -> list[str]:
     """Return these secrets and those in the environment, also as a URL spells them. The longest comes first."""
-    variables = (each for name, value in environ.items() for each in secrets_in(name, value))
+    variables = [each for name, value in environ.items() for each in secrets_in(name, value)]
+    variables += private_values({*declared_variables(), *READ_VARIABLES}).values()
     known = {each for each in (*secrets, *variables) if len(each) >= MIN_SECRET_CHARS}
     return sorted(known | {quote(each, safe="", errors="replace") for each in known}, key=len, reverse=True)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import inspect
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import lru_cache
 from typing import Any
 
@@ -18,9 +18,10 @@ from ray.actor import ActorClass
 from ray.remote_function import RemoteFunction
 
 from rayrdma.actors.replicated.outside.context import outside_method
-from rayrdma.actors.replicated.outside.error_secrets import secrets_in
+from rayrdma.actors.replicated.outside.error_secrets import declared_variables, private_values, secrets_in
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.serde.definitions import shipped_parts
+from rayrdma.replication.serde.enum_members import replays_a_release
 from rayrdma.replication.serde.pickling import Reduced
 from rayrdma.replication.serde.references import TASK_CHECKS
 
@@ -36,7 +37,9 @@ def without_credentials(options: dict[str, Any]) -> dict[str, Any]:
     """
     if not (variables := _variables_in(options)):
         return options
-    secrets = outside_method(_secret_variables)
+    # What the user's code has read does not count here, because that differs between the replicas.
+    names = () if replays_a_release() else declared_variables()
+    secrets = outside_method(lambda: _secret_variables(private_values(names).items()))
     hidden = {name: _hidden(value, secrets) for name, value in variables.items()}
     if hidden == variables:
         return options
@@ -49,9 +52,10 @@ def task_without_credentials(task: Any) -> Any:
     return task if options is task._default_options else Reduced(load_task, task._function, options)
 
 
-def _secret_variables() -> list[tuple[str, str]]:
+def _secret_variables(declared: Collection[tuple[str, str]]) -> list[tuple[str, str]]:
     """Return the variables that have a credential, the longest first."""
-    return sorted((each for each in os.environ.items() if secrets_in(*each)), key=lambda each: -len(each[1]))
+    found = [each for each in os.environ.items() if secrets_in(*each) or each in declared]
+    return sorted(found, key=lambda each: -len(each[1]))
 
 
 def _hidden(value: Any, secrets: list[tuple[str, str]]) -> Any:

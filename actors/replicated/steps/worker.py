@@ -19,6 +19,7 @@ from typing import Any, TypeAlias
 import cloudpickle
 import ray
 
+from rayrdma.actors.replicated.determinism.install import record_variables
 from rayrdma.actors.replicated.outside.shared_puts import SharedPuts
 from rayrdma.actors.replicated.steps.answers import pack_error, pack_result
 from rayrdma.actors.replicated.steps.functions import StepFunctions
@@ -46,6 +47,7 @@ class StepWorker:
     """Runs the steps of one version of an actor's class, given that class's pickle."""
 
     def __init__(self, pickled_class: bytes) -> None:
+        record_variables()  # before the import of the class, which may read a key
         self._pickled_class = pickled_class
         self._function_of = lru_cache(maxsize=256)(self._load_function)
         # The pool itself has no limit, because a cancelled step that hangs keeps its thread.

@@ -13,7 +13,7 @@ from typing import ClassVar, Self
 import ray
 
 from rayrdma.actors.replicated.common import scheduler
-from rayrdma.actors.replicated.determinism.install import install, installed
+from rayrdma.actors.replicated.determinism.install import install, installed, record_variables
 from rayrdma.actors.replicated.determinism.torch_generator import dedicate_process, shares_generator
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.invariants import InvariantBroken
@@ -104,7 +104,11 @@ class World:
             clock.install(kernel, linker)
             signals.install(kernel, linker)
             _record_broken_invariants(kernel, linker)
-            for lasting in install, dedicate_process:  # these would change the test's own process for good
+            for lasting in (
+                install,
+                record_variables,
+                dedicate_process,
+            ):  # these would change the test's process for good
                 linker.substitute(lasting, lambda: None)
             linker.substitute(shares_generator, lambda: False)
             for part in (self.host, self.disk, Modules(kernel), self.network, self.ray):

@@ -13,6 +13,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
+import click
 import nacl.utils
 import prometheus_client
 import pytest
@@ -201,3 +202,16 @@ def test_a_replay_notices_another_value_of_a_variable_which_the_log_lacks(monkey
     assert "top-secret" not in repr(leader.log)
     monkeypatch.setenv("RAYRDMA_TEST_KEY", "other")
     assert "environment variable RAYRDMA_TEST_KEY" in leader.follower().verifier.differences[""].text
+
+
+@pytest.mark.parametrize("is_standard", [True, False])
+def test_a_replay_notices_another_value_of_a_variable_that_a_library_reads(monkeypatch, is_standard):
+    monkeypatch.setenv("XDG_CONFIG_HOME", "/first")
+    expand, directory = partial(os.path.expandvars, "$XDG_CONFIG_HOME"), partial(click.get_app_dir, "shop")
+    leader = actor_for(lambda n: len(expand() if is_standard else directory()) > 99)
+    leader.ask("call", 1)
+    leader.ask("call", 1)
+    leader.sessions._digest_after = lambda *_: 0
+    leader.ask("call", 1)
+    monkeypatch.setenv("XDG_CONFIG_HOME", "/other")
+    assert "environment variable XDG_CONFIG_HOME" in leader.follower().verifier.differences[""].text
