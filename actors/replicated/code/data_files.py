@@ -13,6 +13,7 @@ from rayrdma.actors.replicated.code.shipped_modules import Source, file_checksum
 
 LOCATORS = "__file__", "__path__", "importlib", "pkgutil"
 """Code that has none of these words does not look for files beside its modules."""
+_JOINING_METHODS = "joinpath", "with_name", "glob", "rglob"
 
 
 class DataFile(NamedTuple):
@@ -114,6 +115,28 @@ def upgrade_problem(old: Iterable[DataFile], new: Iterable[DataFile]) -> str:
                 "`ray job submit --working-dir` does"
             )
     return ""
+
+
+def stale_relative_path(sources: Mapping[str, Source]) -> str:
+    """Return a relative path by which a release would open another file than its own here, or an empty string."""
+    for module, (text, file, *_) in sorted(sources.items()):
+        root = Path(import_root(module, file))
+        for path in _relative_paths(text):
+            with suppress(OSError, ValueError):  # a string need not be a valid path
+                are_two = Path(path).is_file() and (root / path).is_file() and not (root / path).samefile(path)
+                if are_two and file_checksum(root / path) != file_checksum(Path(path)):
+                    return path
+    return ""
+
+
+def _relative_paths(text: str) -> list[str]:
+    """Return the literals that a module may use as paths without joining them to a directory."""
+    nodes = [*ast.walk(ast.parse(text))]
+    if any(word in text for word in LOCATORS):  # only the first argument of a call is certain to come first
+        calls = (each for each in nodes if isinstance(each, ast.Call) and each.args)
+        nodes = [each.args[0] for each in calls if getattr(each.func, "attr", "") not in _JOINING_METHODS]
+    values = (each.value for each in nodes if isinstance(each, ast.Constant))
+    return sorted({each for each in values if isinstance(each, str) and not each.endswith(".py")})
 
 
 def are_replaced(old: Iterable[DataFile], new: Iterable[DataFile]) -> bool:

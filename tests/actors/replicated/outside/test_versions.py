@@ -14,6 +14,7 @@ import rayrdma
 from rayrdma.actors.replicated.api import upgrade
 from rayrdma.actors.replicated.code import masked_files
 from rayrdma.actors.replicated.code.bundle import NO_CODE, bundle_class
+from rayrdma.actors.replicated.directory.recovery import restore_all
 from rayrdma.actors.replicated.hosting import creation
 from rayrdma.actors.replicated.replica.missing_environment import find_missing
 from rayrdma.actors.replicated.spec.job_environment import NO_ENVIRONMENT, JobEnvironment
@@ -21,6 +22,7 @@ from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.state_machine.earlier_code import JOB_CODE
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import OutsideCall, Receiver, Settlement
+from rayrdma.storage.paths import storage_path_of
 from rayrdma.testing import SimulatedCluster
 from tests.actors.replicated.outside.releases import write_release
 
@@ -249,6 +251,61 @@ def test_a_restore_without_a_variable_of_the_job_is_refused(release, monkeypatch
         orders = rayrdma.get_actor("orders")
         orders.start("kept", "setting", "BAZAAR_URL")
         assert (result(cluster, orders, "kept"), orders.status().failures) == (("set", 10), ())
+
+
+class Child:
+    def ping(self):
+        pass
+
+
+class Parent:
+    def __init__(self):
+        self.child = rayrdma.replicated(Child).remote()
+
+    def ping(self):
+        pass
+
+
+@pytest.mark.parametrize("is_pool", [False, True])
+def test_an_actor_whose_restore_is_refused_can_be_deleted(monkeypatch, is_pool):
+    job = JobEnvironment(("BAZAAR_URL",))
+    monkeypatch.setattr(creation, "names_in", lambda _: job)
+    with SimulatedCluster() as cluster:
+        kind, pool = (Child, "market") if is_pool else (Parent, None)
+        actor = rayrdma.replicated(kind).options(name="orders", pool=pool).remote()
+        handle = rayrdma.get_actor("rayrdma.pool.market") if is_pool else actor
+        place = storage_path_of(handle._spec.storage.place)
+        job = NO_ENVIRONMENT
+        cluster.restart()
+        with pytest.raises(EnvironmentProblem, match="needs the env_vars"):
+            actor.ping()
+        handle.stop(delete=True)
+        assert [*restore_all(place)] == []
+
+
+@pytest.mark.parametrize("pool", [None, "market"])
+@pytest.mark.parametrize("path", ['"rates.txt"', 'Path(__file__).parent / "rates.txt"'])
+def test_an_upgrade_is_refused_if_a_relative_path_leads_to_the_older_file(tmp_path, monkeypatch, path, pool):
+    def load(number):
+        (folder := tmp_path / str(number)).mkdir()
+        (folder / "rates.txt").write_text(str(number))
+        source = f"from pathlib import Path\nclass Rates:\n def get(self): return {number}, Path({path}).read_text()"
+        (folder / "bazaar.py").write_text(source)
+        unload()
+        monkeypatch.syspath_prepend(folder)
+        return importlib.import_module("bazaar").Rates
+
+    first = load(1)
+    monkeypatch.chdir(tmp_path / "1")
+    with SimulatedCluster():
+        rates = rayrdma.replicated(first).options(name="rates", pool=pool).remote()
+        if "__file__" in path:
+            rates.upgrade(load(2))
+            assert rates.get() == (2, "2")
+        else:
+            with pytest.raises(UsageError, match=r"relative path 'rates\.txt' would still lead"):
+                rates.upgrade(load(2))
+    unload()
 
 
 @pytest.mark.parametrize(
