@@ -18,7 +18,7 @@ from rayrdma.replication.coroutines.protocol import (
     ForgetCalls,
 )
 from rayrdma.replication.coroutines.scheduler import Scheduler
-from rayrdma.replication.serde.calls import pack_exception
+from rayrdma.replication.serde.calls import pack_exception, with_names
 from rayrdma.replication.serde.values import dump
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.methods import async_method
@@ -46,7 +46,7 @@ def call_with_id(
         scheduler.start_call(CallRecord(call.ticket, method, arguments, NOBODY), loaded)
     if not has_caller:
         return dump(None, "the result")
-    return call.result or scheduler.take_immediate_result(ticket) or pack_exception(CallSuspended(ticket))
+    return with_names(call.result) or scheduler.take_immediate_result(ticket) or pack_exception(CallSuspended(ticket))
 
 
 def _check_startable(value: Any, scheduler: Scheduler, method: str, args: Any, kwargs: Any) -> None:

@@ -32,7 +32,7 @@ from rayrdma.replication.inspection.records import CANCELLED, CANCELLING, FAILED
 from rayrdma.replication.inspection.state import MAX_ENTRIES, MAX_ENTRY_CHARS, MAX_VALUE_CHARS, respond
 from rayrdma.replication.inspection.steps import describe_steps, unawaited_steps
 from rayrdma.replication.inspection.values import describe
-from rayrdma.replication.serde.calls import error_in, raised_in, traceback_in
+from rayrdma.replication.serde.calls import error_in, raised_in, traceback_in, with_names
 from rayrdma.replication.serde.tracebacks import module_of, shortened, source_line
 from rayrdma.replication.serde.values import load_own
 
@@ -126,7 +126,7 @@ def _ids_with_name(scheduler: Scheduler, name: str) -> list[str]:
 def _result(scheduler: Scheduler, call_id: str) -> tuple[int, bytes] | None:
     """Return the ticket and the packed result of a call with a chosen id."""
     call = scheduler.table.named.calls.get(call_id)
-    return None if call is None else (call.ticket, bytes(call.result))
+    return None if call is None else (call.ticket, bytes(with_names(call.result)))
 
 
 _QUERIES: dict[str, Callable[..., Any]] = {

@@ -12,17 +12,28 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
+from msgspec.structs import replace
+
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError, UsageError
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.blobs.blob import NewBlob
 from rayrdma.replication.blobs.bundle import as_bundle, is_bundle
 from rayrdma.replication.serde.added_fields import hashed_without
 from rayrdma.replication.serde.array_arguments import ARGUMENT_REDUCERS
+from rayrdma.replication.serde.enum_members import replays_a_release
 from rayrdma.replication.serde.payloads import mentions, ranges_without_payloads
 from rayrdma.replication.serde.records import repacking
 from rayrdma.replication.serde.script_classes import Misfit
 from rayrdma.replication.serde.tracebacks import attach_traceback, error_text, format_traceback, shortened
-from rayrdma.replication.serde.values import MSGPACK_TYPES, PICKLE_PREFIX, PICKLE_PREFIXES, dump, load, load_received
+from rayrdma.replication.serde.values import (
+    MSGPACK_TYPES,
+    PICKLE_PREFIX,
+    PICKLE_PREFIXES,
+    dump,
+    load,
+    load_own,
+    load_received,
+)
 
 NO_ARGUMENTS = ENCODE(((), {}))
 """The packed form of an empty argument list. All arguments that are packed as MessagePack share its first byte."""
@@ -159,6 +170,27 @@ def pack_with_result(arguments: tuple[Sequence[Any], dict[str, Any]], result: An
     """Pack the arguments of a message's ``then`` callback, adding the message's result or exception as the last one."""
     args, kwargs = arguments
     return pack((*args, _exception(result, kind) if isinstance(result, Raised) else result), kwargs)
+
+
+@repacking()
+def with_names(answer: bytes) -> bytes:
+    """Return a retained result with the names of its Enum members and fields, which releases up to 0.5.0 left out.
+
+    The classes of the actor that has produced it must be in use.
+    """
+    if not may_import(answer) or _has_names(answer) or replays_a_release():
+        return answer
+    with suppress(Exception):  # the caller may have a class that this process lacks
+        value = load_own(answer)
+        if isinstance(value, Raised):
+            value = replace(value, error=with_names(value.error))
+        if _has_names(named := dump(value, "the result")):
+            return named
+    return answer
+
+
+def _has_names(data: bytes) -> bool:
+    return any(mentions(data, name) for name in (b"find_member", b"join_flags", b"new_record", b"set_fields"))
 
 
 def may_have_raised(answer: bytes) -> bool:

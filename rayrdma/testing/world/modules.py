@@ -9,11 +9,13 @@ from __future__ import annotations
 
 import ast
 import linecache
+import pickletools
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from functools import lru_cache, wraps
 from types import CodeType, ModuleType
+from typing import Any
 from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary
 
 import cloudpickle
@@ -22,7 +24,12 @@ import ray.cloudpickle
 from rayrdma.actors.replicated.code import bundle
 from rayrdma.actors.replicated.code.bundle import ClassCode, ModuleSource
 from rayrdma.actors.replicated.code.importer import BundleImporter
+from rayrdma.actors.replicated.code.packages import is_installed
 from rayrdma.actors.replicated.code.shipped_modules import SourceLoader
+from rayrdma.replication.blobs.pickles import without_buffers
+from rayrdma.replication.serde.calls import may_import
+from rayrdma.replication.serde.records import is_primitive
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.testing.world.kernel import Kernel, Process
 from rayrdma.testing.world.linker import Linker
 
@@ -65,6 +72,15 @@ class _View:
             for name in code.modules.keys() - self._modules.keys():
                 self._modules[name] = sys.modules.pop(name, None)
 
+    def keep(self, name: str) -> None:
+        """Keep a user's module as it is now, as a process that has imported it does. The view must be in effect."""
+        module = sys.modules.get(name)
+        if name in self._modules or name == "__main__" or name.startswith("rayrdma") or type(module) is not ModuleType:
+            return
+        if name.partition(".")[0] not in sys.stdlib_module_names and not is_installed(name):
+            self._modules[name], sys.modules[name] = module, ModuleType(name)
+            vars(sys.modules[name]).update(vars(module))
+
     def swap(self, entering: bool) -> None:
         for name, module in self._modules.items():
             self._modules[name] = sys.modules.pop(name, None)
@@ -96,7 +112,7 @@ class Modules:
 
     def install(self, linker: Linker) -> None:
         """Give a process its own view from the moment at which it first loads a bundle."""
-        use = BundleImporter.use
+        use, load_arguments = BundleImporter.use, ActorMachine._load_arguments
 
         def use_in_view(importer: BundleImporter, code: ClassCode, alone: bool = True) -> None:
             state = self._kernel.process.state
@@ -105,7 +121,17 @@ class Modules:
             self._own_view().add(importer, code)
             use(importer, code, alone)
 
+        def load_in_view(machine: ActorMachine, arguments: bytes, *args: Any) -> object:
+            loaded = load_arguments(machine, arguments, *args)
+            # A primitive has no bundle, so its replicas import the modules of its items from the user.
+            if self._view is not None and is_primitive(type(machine.value)) and may_import(arguments):
+                for _, text, _ in pickletools.genops(without_buffers(arguments)):
+                    if type(text) is str:
+                        self._view.keep(text)
+            return loaded
+
         linker.patch(BundleImporter, "use", use_in_view)
+        linker.patch(ActorMachine, "_load_arguments", load_in_view)
         linker.patch(
             SourceLoader, "get_code", lambda loader, name: _compile(loader.get_source(name), loader.shipped_path)
         )
