@@ -44,7 +44,7 @@ _IN_URL = re.compile(
     r"(?P<secret>[^\s&#@'\"<>]+)"
 )
 _ISSUED = re.compile(
-    r"((?<=\bBearer )|(?<=\bBasic ))(?=[\w.~+/-]*\d)"
+    r"((?<=\bBearer )|(?<=\bBasic ))(?=[\w.~+/-]*\d|([\w.~+/-]{0,40}?[a-z][A-Z]){2})"
     # Words, as in "Basic 12-month-subscription", are no credential. A group of a UUID may have only letters too.
     r"(?!([a-z\d]{1,12}-)+(?![a-f]+\b)[a-z]+(-\d{1,8})?(?![\w-]))[\w.~+/-]{16,}=*"
     r"|\b(sk-|[rs]k_(live|test)_|gh[opsu]_|github_pat_|glpat-|xox[abp]-|hf_|AIza|whsec_)(?=[\w-]*[A-Za-z0-9]{16})[\w-]+"

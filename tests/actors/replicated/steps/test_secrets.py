@@ -240,3 +240,7 @@ def test_a_hexadecimal_credential_is_masked(name, value, monkeypatch):
 def test_a_bearer_token_with_a_group_of_letters_is_masked(token, monkeypatch):
     monkeypatch.delenv("PYTEST_CURRENT_TEST")  # it contains the token
     assert token[-12:].encode() not in pack_error("charge", Declined(f"rejected Bearer {token}"))
+
+
+def test_a_bearer_token_without_a_digit_is_masked():
+    assert b"xWvTbCqLmZ" not in pack_error("charge", Declined("rejected Bearer fKqLmZ_xWvTbCqLmZ"))
