@@ -162,9 +162,9 @@ class _Flow:
         """Return the operands of a statement or a call for which a time on the actor's clock would be useless."""
         values: list[ast.expr] = []
         target = None
-        if (isinstance(part, ast.Return) and part.value and method.name[0] != "_" and not self._calls(method.name)) or (
-            isinstance(part, ast.AugAssign) and isinstance(part.op, ast.Add)
-        ):
+        if isinstance(part, ast.Return) and method.name[0] != "_" and not self._calls(method.name):
+            values = [part.value] if part.value else []
+        elif isinstance(part, ast.AugAssign) and isinstance(part.op, ast.Add):
             values = [part.value]
         elif isinstance(part, ast.Assign):
             target, values = part.targets[0], [part.value]

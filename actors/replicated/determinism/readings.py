@@ -6,7 +6,7 @@ An environment variable may be a secret. The log has only two bytes of its hash,
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from functools import lru_cache, partial, wraps
+from functools import partial, wraps
 from sys import _getframe
 from types import FrameType, ModuleType
 from typing import Any
@@ -17,7 +17,6 @@ from msgspec import msgpack
 from rayrdma.actors.replicated.determinism.callers import PER_PROCESS_WORK, CallerRule
 from rayrdma.actors.replicated.determinism.in_place import find_builtin, redirect
 from rayrdma.actors.replicated.determinism.patches import Patch, replace_attribute
-from rayrdma.actors.replicated.watch.known import Known, Origin
 from rayrdma.model.source_location import is_library_file
 from rayrdma.process_state import per_process
 from rayrdma.replication.consensus.formats import FORMAT_WITH_READINGS
@@ -42,15 +41,13 @@ def _asking_frame(frame: FrameType) -> FrameType:
     return frame
 
 
-@lru_cache(maxsize=256)
-def _known(cls: type) -> Known:
-    return Known(cls)
-
-
 def _may_use_variable(frame: FrameType, context: MethodContext) -> bool:
     """Return whether a variable may show in the state. Those that known libraries read only tune them."""
-    cls: type = type(context.value)
-    return _is_users(frame, context) or _known(cls).origin(frame.f_globals.get("__name__")) is not Origin.KNOWN
+    execution = context.execution
+    if execution.is_replay:  # it compares only what the leader has logged
+        return bool(context.moment.inputs)
+    module = str(frame.f_globals.get("__name__"))
+    return _is_users(frame, context) or not (execution.watch is None or execution.watch.is_known(module))
 
 
 def _record_name(frame: FrameType, name: str) -> None:

@@ -20,9 +20,9 @@ from urllib.parse import quote
 
 import ray
 
+from rayrdma.actors.ray_support.variables import SETTING_PREFIXES
 from rayrdma.actors.replicated.determinism.readings import READ_VARIABLES
 from rayrdma.actors.replicated.outside.context import outside_method
-from rayrdma.actors.replicated.spec.job_environment import names_in
 from rayrdma.replication.serde.calls import MethodError
 from rayrdma.replication.serde.paths import attributes_of
 from rayrdma.replication.serde.plain_data import is_of_library
@@ -206,9 +206,8 @@ def secrets_in(name: str, value: str) -> list[str]:
 
 def declared_variables() -> tuple[str, ...]:
     """Return the names of the ``env_vars`` of this process's job and actor."""
-    return outside_method(
-        lambda: names_in(ray.get_runtime_context().runtime_env).variables if ray.is_initialized() else ()
-    )
+    runtime_env = outside_method(lambda: ray.get_runtime_context().runtime_env if ray.is_initialized() else {})
+    return tuple(name for name in runtime_env.get("env_vars") or () if not name.startswith(SETTING_PREFIXES))
 
 
 def private_values(names: Iterable[str]) -> dict[str, str]:

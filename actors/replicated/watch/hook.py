@@ -452,6 +452,10 @@ class ProfileHook:
         self._change = self.undo_changes()
         return bool(self._change)
 
+    def is_known(self, module: str) -> bool:
+        """Return whether a module belongs to a library that is known to repeat, for the running actor."""
+        return self._verdicts.known.origin(module) is Origin.KNOWN
+
     def undo_changes(self) -> str:
         """End a command. Undo what it has changed outside the instance, and return the first change with its remedy."""
         while self._leftovers:

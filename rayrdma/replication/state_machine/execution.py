@@ -91,6 +91,9 @@ class Watch(Protocol):
     def has_changed(self) -> bool:
         """Return whether `undo_changes` will report a change. None of the user's functions may be running."""
 
+    def is_known(self, module: str) -> bool:
+        """Return whether a module belongs to a library that is known to repeat, for the running actor."""
+
     def undo_changes(self) -> str:
         """Undo what the command has changed outside the instance. Return the first change with its remedy, if any."""
 
