@@ -88,7 +88,7 @@ def reachable_code(cls: type, method: str) -> Iterator[tuple[CodeType, dict[str,
         owners = [cls, *(each for each in [*function.__globals__.values()] if issubclass(type(each), type))]
         for code in _with_nested(function.__code__):
             yield code, function.__globals__, owners
-            for name in code.co_names:
+            for name in _foreign_names(code):
                 called = [each for owner in owners for each in _methods_named(owner, name)]
                 helper = function.__globals__.get(name)
                 if type(helper) is FunctionType and not _is_librarys(helper):
@@ -169,17 +169,41 @@ def steps_in(code: CodeType) -> Iterator[Step]:
         is_join = False
 
 
+def _assignments(code: CodeType, steps: list[Step]) -> list[tuple[str, str]]:
+    """Return each assigned variable with the instruction that has produced its value, or with "" if that is unknown."""
+    assigned = [(name, "") for name in code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]]
+    for index, step in enumerate(steps):
+        if step.opname == "STORE_FAST":
+            source = [each for each in steps[max(0, index - 3) : index] if each.opname != "PRECALL"][-2:]
+            is_set = [(each.opname, each.argval) for each in source] == [("LOAD_GLOBAL", "set"), ("CALL", 0)]
+            opname = "BUILD_SET" if is_set and not source[-1].is_join else source[-1].opname
+            # After ``rows = self.rows or []``, the variable may hold either.
+            assigned.append((step.argval, "" if step.is_join else opname))
+    return assigned
+
+
+def _fresh_variables(assigned: list[tuple[str, str]]) -> set[str]:
+    return {name for name, _ in assigned} - {name for name, source in assigned if source not in _NEW_CONTAINERS}
+
+
+def _foreign_names(code: CodeType) -> list[str]:
+    """Return the names that code uses, except as methods of its own new containers. ``seen.add`` is not the user's."""
+    steps = [*steps_in(code)]
+    fresh = _fresh_variables(_assignments(code, steps))
+    own = Counter(
+        step.argval
+        for before, step in pairwise(steps)
+        if step.opname == "LOAD_METHOD" and not step.is_join and before.opname == "LOAD_FAST" and before.argval in fresh
+    )
+    uses = Counter(step.argval for step in steps if type(step.argval) is str)
+    return [name for name in code.co_names if not 0 < own[name] == uses[name]]
+
+
 def _stores(code: CodeType) -> bool:
     """Return whether code changes an object in place, other than a container that it has just created."""
     steps = [*steps_in(code)]
-    assigned = [(name, "") for name in code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]]
-    # After ``rows = self.rows or []``, the variable may hold either.
-    assigned += [
-        (step.argval, "" if step.is_join else source.opname)
-        for source, step in pairwise(steps)
-        if step.opname == "STORE_FAST"
-    ]
-    fresh = {name for name, _ in assigned} - {name for name, source in assigned if source not in _NEW_CONTAINERS}
+    assigned = _assignments(code, steps)
+    fresh = _fresh_variables(assigned)
     # ``items += more`` changes a list of the state in place, unlike ``total += n`` after ``total = 0``.
     in_place = [target for step, target in pairwise(steps) if step.opname == "BINARY_OP" and "=" in step.argrepr]
     aliases = {name for name, source in assigned if source not in (*_NEW_CONTAINERS, "LOAD_CONST", "BINARY_OP")}

@@ -55,8 +55,8 @@ class WritingLines:
 
     def __init__(self, lines: dict[int, dict[int, list[_Write]]], code: list[CodeType], tables: list[str]) -> None:
         self._lines, self._code, self._tables = lines, code, tables
-        # A ``finally`` block would write while the read is being stopped.
-        self._can_stop = not (lines and any(map(_handles_everything, code)))
+        # A ``finally`` block would write while the read is being stopped, so it stops before such a function.
+        self._unstoppable = {id(each) for each in code if _handles_everything(each)}
 
     def read(self, instance: Any, unchecked: Callable[[], bytes], checked: Callable[[], bytes]) -> bytes:
         """Return the result of ``unchecked``, or that of ``checked`` if the read turns out to need a dry run.
@@ -64,7 +64,8 @@ class WritingLines:
         Args:
             instance: None for a pooled actor that is not loaded.
         """
-        if instance is None or not self._can_stop:
+        # A debugger or coverage would miss the read if its tracer were replaced.
+        if instance is None or (self._lines and gettrace() is not None):
             return checked()
         attributes = attributes_of(instance) if self._tables else {}
         sizes = [(table, len(table)) for table in map(attributes.get, self._tables) if isinstance(table, defaultdict)]
@@ -86,10 +87,13 @@ class WritingLines:
         return result
 
     def _trace(self, instance: Any, read: Callable[[], bytes], reached: list[tuple[int, int, bool]]) -> bytes:
-        lines = self._lines
+        lines, unstoppable = self._lines, self._unstoppable
 
         def on_call(frame: FrameType, event: str, _: Any) -> Any:
-            return on_line if id(frame.f_code) in lines else None
+            if (key := id(frame.f_code)) in unstoppable:
+                reached.append((key, frame.f_lineno, True))
+                raise _Stopped
+            return on_line if key in lines else None
 
         def on_line(frame: FrameType, event: str, _: Any) -> Any:
             if event == "line" and (writes := lines[id(frame.f_code)].get(frame.f_lineno)):
@@ -98,12 +102,11 @@ class WritingLines:
                 raise _Stopped
             return on_line
 
-        outer = gettrace()
         settrace(on_call)
         try:
             return read()
         finally:
-            settrace(outer)
+            settrace(None)
 
 
 def find_writing_lines(instance: Any, method: str) -> WritingLines | None:

@@ -1,6 +1,7 @@
 """A read that changes the state is refused on any call, and one that cannot write is not traced."""
 
 import heapq
+import sys
 from collections import defaultdict
 from dataclasses import dataclass
 
@@ -118,3 +119,62 @@ def test_lines_that_are_harmless_or_not_reached_get_no_dry_runs(monkeypatch):
         for _ in range(31):
             assert (table.total(), table.rarely(""), table.group("")) == (1, None, [])
     assert [tried.count(each) for each in ("total", "rarely", "group")] == [6, 5, 5]
+
+
+class Index:
+    def __init__(self):
+        self.rows, self.is_busy = {1: "a"}, False
+
+    def get(self, key):
+        try:
+            return self.rows[key]
+        finally:
+            self.is_busy = False
+
+    def add(self, key):
+        self.rows[key] = ""
+
+    update = add
+
+    @rayrdma.read
+    def distinct(self):
+        seen = set()
+        result = {}
+        seen.add(1)
+        result.update(a=1)
+        return len(seen), result
+
+    @rayrdma.read
+    def peek(self, key, adds=False):
+        if adds:
+            self.add(key)
+        return self.rows.get(key)
+
+
+def test_a_method_of_a_local_container_is_not_taken_for_the_actors():
+    assert find_writing_lines(Index(), "distinct") is None
+
+
+def test_a_finally_block_that_is_not_reached_causes_no_dry_runs(monkeypatch):
+    tried, try_read = [], ActorMachine.try_read
+    monkeypatch.setattr(ActorMachine, "try_read", lambda *args: tried.append(args[1]) or try_read(*args))
+    with SimulatedCluster():
+        index = rayrdma.replicated(Index).remote()
+        assert [index.peek(1) for _ in range(31)] == ["a"] * 31
+    assert tried.count("peek") == 5
+
+
+def test_a_debugger_sees_a_read_that_is_not_due():
+    entered, outer = [], sys.gettrace()
+    with SimulatedCluster():
+        index = rayrdma.replicated(Index).remote()
+        for _ in range(4):
+            index.peek(1)
+        sys.settrace(lambda frame, *_: entered.append(frame.f_code.co_name))
+        try:
+            index.peek(1)
+            assert "peek" in entered
+            with pytest.raises(rayrdma.UsageError, match="peek is read-only but changes"):
+                index.peek(2, adds=True)
+        finally:
+            sys.settrace(outer)
