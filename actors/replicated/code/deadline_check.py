@@ -132,6 +132,12 @@ class _Flow:
         values = (self._value(method.name, each) for each in results if not self._is_since_argument(method.name, each))
         return method.name[0] != "_" and any(each.readings == 1 for each in values)
 
+    def _passes_clock(self, method: _Method) -> bool:
+        """Return whether a method puts a time on the actor's clock into a message or a record, which may come back."""
+        calls = (part for part in ast.walk(method) if isinstance(part, ast.Call) and _called(part) not in _SELECTORS)
+        arguments = (each for call in calls for each in (*call.args, *(keyword.value for keyword in call.keywords)))
+        return any(self._value(method.name, each) == _Value(1) for each in arguments)
+
     def _is_since_argument(self, method: str, part: ast.expr) -> bool:
         """Return whether an expression is ``now - argument``, or a variable that only such expressions set."""
         if isinstance(part, ast.Name):
@@ -149,7 +155,7 @@ class _Flow:
 
         If the value were a duration, the result would be a time, which only the class's own comparisons could use.
         """
-        if any(map(self.returns_clock, self._methods.values())):
+        if any(self.returns_clock(each) or self._passes_clock(each) for each in self._methods.values()):
             return
         for part in ast.walk(method):
             for operand in self._durations_in(method, part):

@@ -1,6 +1,7 @@
 """A caller's deadline is never compared with a method's monotonic clock, which counts from another time."""
 
 import time
+import types
 from time import monotonic_ns
 
 import pytest
@@ -173,6 +174,22 @@ class Timer(Stopwatch):
         return time.monotonic() - started
 
 
-@pytest.mark.parametrize("kind", [Backdates, Timer])
+class SendsItself:
+    def work(self):
+        rayrdma.send(self.done, time.monotonic())
+
+    def done(self, started):
+        self.total += time.monotonic() - started
+
+
+class IssuesTickets:
+    def start(self):
+        return types.SimpleNamespace(at=time.monotonic())
+
+    def stop(self, ticket):
+        return time.monotonic() - ticket.at
+
+
+@pytest.mark.parametrize("kind", [Backdates, Timer, SendsItself, IssuesTickets])
 def test_subtracting_a_duration_or_the_actors_own_reading_passes(kind):
     check_deadlines(kind)
