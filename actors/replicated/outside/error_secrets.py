@@ -4,7 +4,7 @@
 recognized by its name: that of an environment variable, an attribute, a dict's key, or a parameter of a URL. Under any
 name, it is recognized by an issuer's prefix, or by looking random in a variable or in a client. It is then masked
 wherever it appears. So is the value of any variable in the job's or the actor's ``env_vars``, or that the user's code
-has read, unless its name or its shape marks a path or an identifier.
+has read, unless its name or its shape marks a path, an identifier, a word or a number.
 The method's ``except`` block gets the masked copy, so ordinary data must survive.
 """
 
@@ -218,6 +218,8 @@ def private_values(names: Iterable[str]) -> dict[str, str]:
         for name, value in values.items()
         if len(value) >= MIN_SECRET_CHARS and not (_PATH.fullmatch(value) or _FILE.fullmatch(value))
         if not (_IDENTIFIER_NAME.search(name) or _SETTING_NAME.search(name) or _is_record_key(name, value))
+        # The method may compare a word or a number, such as a plan or a limit, with what the exception holds.
+        if _HINT.search(name) or not _SHORT_IDENTIFIER.fullmatch(value)
     }
 
 
