@@ -161,3 +161,40 @@ def test_no_snapshot_or_upgrade_drops_a_part_of_a_tasks_variable_or_stores_a_cre
             sender.upgrade(rayrdma.replicated(NewSender), let_finish=True)
         assert sender.poke(False) == (pokes, how == "omitted")
     assert not any(SECRET[::-1].encode() in getattr(base, "state", b"") for base in bases)
+
+
+class Lease:
+    def __init__(self):
+        self.rounds = 0
+
+    def __del__(self):
+        pass
+
+
+class Leasing(Sender):
+    async def send(self, how):
+        lease = Lease()
+        while await self.wake.get():
+            lease.rounds += 1
+        return lease.rounds
+
+
+class Holding(Sender):
+    async def send(self, how):
+        _lease, rounds = Lease(), 0
+        while await self.wake.get():
+            rounds += 1
+        return rounds
+
+
+@pytest.mark.parametrize("kind", [Leasing, Holding])
+def test_no_upgrade_copies_or_drops_a_tasks_variable_that_has_a_finalizer(kind):
+    with SimulatedCluster() as cluster:
+        sender = rayrdma.replicated(kind).options(name="sender").remote()
+        sender.start("")
+        sender.poke()
+        with pytest.raises(rayrdma.UsageError, match=r"Lease\.__del__ would run for each copy"):
+            sender.upgrade(rayrdma.replicated(NewSender), let_finish=True)
+        cluster.advance(600)
+        cluster.restart()
+        assert sender.poke(False) == 1

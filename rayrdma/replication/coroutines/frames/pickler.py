@@ -22,11 +22,13 @@ from rayrdma.replication.coroutines.frames.set_order import refuse_paired_sets
 from rayrdma.replication.serde.awaitables import PRIMITIVE_TYPES, attributes_of, user_variables
 from rayrdma.replication.serde.context_variables import reduce_held_variable
 from rayrdma.replication.serde.definitions import is_importable
+from rayrdma.replication.serde.finalizers import DISARMED_CLASSES
 from rayrdma.replication.serde.local_values import is_local_value
 from rayrdma.replication.serde.pickling import CloudPickler, Reduced
 from rayrdma.replication.serde.references import Reference
-from rayrdma.replication.serde.refusals import CannotKeep
+from rayrdma.replication.serde.refusals import CannotKeep, is_tolerated
 from rayrdma.replication.serde.script_classes import was_pickled
+from rayrdma.replication.serde.state import has_own_finalizer
 from rayrdma.replication.serde.values import dump_state
 
 _FUNCTION_ATTRIBUTES = "__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__", "__dict__"
@@ -63,6 +65,8 @@ class FramePickler(CloudPickler):
             return NoneType, ()
         if self._is_strict:
             _refuse_local_value(part)
+            if _refuses_finalizer(kind):
+                raise CannotKeep(f"{kind.__name__}.__del__ would run for each copy", "clean up in a finally block")
             if reduce := ITERATOR_REDUCERS.get(kind):
                 return reduce(part)
             if kind is type and _is_closure_class(part):
@@ -172,7 +176,8 @@ def _without_dead_variables(frame: layout.Frame, code: CodeType) -> layout.Frame
     frame = frame._replace(slots=frame.slots.copy())
     for index, name in enumerate(code.co_varnames):
         value = frame.slots[index]
-        if type(value) not in (CellType, layout.Bits) and not is_live(code, frame.instruction, name, value):
+        is_kept = type(value) in (CellType, layout.Bits) or _refuses_finalizer(type(value))  # which uses it at the end
+        if not (is_kept or is_live(code, frame.instruction, name, value)):
             frame.slots[index] = None
     return frame
 
@@ -192,6 +197,12 @@ def _is_closure_class(cls: type) -> bool:
 def _refuse_local_value(part: Any) -> None:
     if is_local_value(part):
         raise CannotKeep("it comes from @rayrdma.local", "read that property again after each await, or use a step")
+
+
+def _refuses_finalizer(kind: type) -> bool:
+    """Return whether discarding a copy would run the user's ``__del__``. A stored upgrade must replay all the same."""
+    is_users = hasattr(kind, "__del__") and has_own_finalizer(kind) and not kind.__module__.startswith("rayrdma.")
+    return is_users and kind not in DISARMED_CLASSES and not is_tolerated()
 
 
 def callbacks_of(future: Any) -> list[Any]:
