@@ -13,6 +13,7 @@ from .consensus import CONSENSUS
 from .errors import ProtocolError, RayrdmaError
 from .process import Process
 from .regions import MALFORMED_DATA_ERRORS, Record, Region, Value, decode_checked
+from .source_location import restore_module
 from .tasks import describe_protocol_error
 from .violation import Violation
 
@@ -83,6 +84,10 @@ class Protocol(ABC):
     goes_on: ClassVar[bool] = False
     sets: ClassVar[int] = 1
     usual_processes: ClassVar[int] = 3
+
+    def __init_subclass__(cls, **options: Any) -> None:
+        super().__init_subclass__(**options)
+        restore_module(cls)
 
     def __init__(self, process: Process) -> None:
         self.process = process

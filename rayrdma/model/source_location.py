@@ -45,3 +45,11 @@ def is_protocol_frame(line: Line) -> bool:
 def is_library_file(file: str) -> bool:
     """Return whether a file belongs to this library, to Python or to an installed package."""
     return file.startswith(_LIBRARY_PATHS)
+
+
+def restore_module(cls: type) -> None:
+    """Give a class that ``type(...)`` is creating the module of its creator. With `abc.ABCMeta`, Python names `abc`."""
+    if cls.__module__ == "abc":
+        frames = (frame for frame, _ in traceback.walk_stack(sys._getframe(1)))
+        modules = (each.f_globals.get("__name__") for each in frames if each.f_code.co_name != "__init_subclass__")
+        cls.__module__ = next((each for each in modules if each not in ("abc", "types")), None) or "__main__"

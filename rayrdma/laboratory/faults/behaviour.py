@@ -18,6 +18,7 @@ from rayrdma.model.process import Process
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Record, Value
 from rayrdma.model.signatures import Signatures
+from rayrdma.model.source_location import restore_module
 from rayrdma.model.tasks import Completion
 from rayrdma.model.waits import Change, Sleep, Watch
 
@@ -72,6 +73,10 @@ class Behaviour(ABC):
     name: ClassVar[str]
     attacks: ClassVar[tuple[type[Protocol], ...]] = ()
     leads: ClassVar[bool | None] = None
+
+    def __init_subclass__(cls, **options: Any) -> None:
+        super().__init_subclass__(**options)
+        restore_module(cls)
 
     def __init__(self, process: Process, protocol: type[Protocol], plan: CollusionPlan) -> None:
         self.process = process

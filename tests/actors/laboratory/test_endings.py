@@ -127,6 +127,10 @@ class Beating(Base):
             process.decide("v1")
 
 
+def test_a_class_that_type_creates_runs_on_ray():
+    assert run(type("Mine", (Beating,), {"naps": 0})).verdict == "decided"
+
+
 def test_both_engines_wait_for_a_new_timer_beside_heartbeats():
     for start in Experiment(Beating).run, lambda: run(Beating):
         with pytest.raises(ProtocolError, match="a process decides once"):
