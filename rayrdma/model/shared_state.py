@@ -20,7 +20,8 @@ from contextlib import contextmanager, suppress
 from dataclasses import is_dataclass
 from enum import Enum
 from functools import cached_property, lru_cache, partial
-from importlib.util import module_from_spec
+from importlib import import_module
+from importlib.util import find_spec, module_from_spec
 from itertools import chain
 from types import (
     BuiltinFunctionType,
@@ -51,6 +52,7 @@ _MISSING = object()
 _IS_HEAP_TYPE = 1 << 9
 _OF_PYTHON = frozenset(("modules", "path", "meta_path", "path_importer_cache", "stdout", "stderr"))
 """The attributes of `sys` that an import or a ``print`` changes."""
+_FILE_REMEDY = 'give each process its own file, fill a cache before the run, or open a log with mode "a", without "+"'
 _GLOBAL_GENERATOR = random.choice.__self__  # type: ignore[attr-defined]
 _ATOMS = frozenset((type(None), bool, int, float, str, bytes))
 
@@ -61,10 +63,8 @@ class SharesState(ProtocolError):
     @classmethod
     def of(cls, protocol: type, name: str) -> SharesState:
         """Return the error for the variable or file that ``name`` describes."""
-        return cls(
-            f"{getattr(protocol, 'name', '')} changes {name}, which its processes would share; "
-            "keep state on self, or record it with process.note"
-        )
+        remedy = _FILE_REMEDY if name.startswith("the file ") else "keep state on self, or record it with process.note"
+        return cls(f"{getattr(protocol, 'name', '')} changes {name}, which its processes would share; {remedy}")
 
 
 class _Watched(NamedTuple):
@@ -271,11 +271,13 @@ class SharedState:
         self._watch_namespace(label, namespace, assign, delete, None, is_librarys_change, may_change)
 
     def _add_planted(self, owner: Any, names: Iterable[str]) -> None:
-        """Add the containers and own objects that the user may have put on a library's module or class earlier."""
+        """Add a library's mutable classes, and the containers and own objects that the user may have put there."""
         for name in sorted(vars(owner).keys() & names):
             value = vars(owner)[name]
             may_be_planted = type(value) in (*PLAIN_CONTAINERS, SimpleNamespace) or self._is_own(type(value).__module__)
-            if may_be_planted and not name.startswith("_") and not (owner is sys and name in _OF_PYTHON):
+            is_mutable_class = isinstance(value, type) and value.__flags__ & _IS_HEAP_TYPE
+            is_public = not name.startswith("_") and not (owner is sys and name in _OF_PYTHON)
+            if is_public and (may_be_planted or is_mutable_class):
                 self._add(f"the attribute {owner.__name__}.{name}", value)
 
     def _visit_method(self, name: str, method: Any) -> None:
@@ -448,6 +450,8 @@ class SharedState:
         names = {name for each in code_in(code) for name in each.co_names}
         modules = [each for each in map(function.__globals__.get, names) if isinstance(each, ModuleType)]
         for imported in dict.fromkeys(_imported_names(function)):
+            if imported not in sys.modules and _sets_attributes(function):
+                _import_if_library(imported)  # a library cannot be loaded twice to find out what it held at first
             if isinstance(module := sys.modules.get(imported), ModuleType):
                 modules.append(module)
             else:
@@ -484,6 +488,8 @@ class SharedState:
         def add_module() -> None:
             if self._is_own(imported):
                 self._visit_globals(vars(sys.modules[imported]), names)
+            else:
+                self._add(imported, sys.modules[imported])
 
         def is_unchanged() -> bool:
             return self.is_guarding or imported not in sys.modules
@@ -592,6 +598,20 @@ def _imported_names(function: FunctionType) -> Iterator[str]:
             yield from bases
         elif instruction.opname == "IMPORT_FROM":
             yield from (f"{base}.{instruction.argval}" for base in bases)
+
+
+def _sets_attributes(function: FunctionType) -> bool:
+    """Return whether a function may set an attribute of another object than ``self``."""
+    assignments = Assignments()
+    assignments.add(function.__code__)
+    return assignments.is_unbounded or bool(assignments.attributes)
+
+
+def _import_if_library(name: str) -> None:
+    with suppress(Exception):  # the name may be no module's, and the run reports any other failure
+        spec = find_spec(name.partition(".")[0])
+        if spec and spec.origin and (not spec.has_location or is_library_file(spec.origin)):
+            import_module(name)
 
 
 def _load_again(module: ModuleType, name: str) -> Any:

@@ -301,7 +301,7 @@ def test_a_file_that_one_process_writes_and_another_reads_is_refused(first, othe
 
     for start in Experiment(Mine).run, functools.partial(explore, Mine, 5), Experiment(Constructs).run:
         if is_refused:
-            with pytest.raises(ProtocolError, match=f"changes the file {path}, which its processes would share"):
+            with pytest.raises(ProtocolError, match=f"changes the file {path}, which .* share; give each process"):
                 start()
         else:
             assert start().exit_code == 0
@@ -600,6 +600,40 @@ def test_a_module_that_a_method_imports_is_watched_but_not_imported_early(tmp_pa
         Experiment(f"{tmp_path}/mine.py:Writes").run()
     with pytest.raises(ProtocolError, match="changes the global Wall"):
         Experiment(f"{tmp_path}/mine.py:Marks").run()
+
+
+@pytest.mark.parametrize(
+    ("step", "name"),
+    [
+        ("import sched; sched.first = getattr(sched, 'first', value)", "the attribute sched.first"),
+        ("import sched as s; setattr(s, 'first', 1)", "the attribute sched.first"),
+        ("from sched import scheduler; scheduler.first = value", "the class attribute scheduler.first"),
+        ("import sched; mark(sched, value)", "the attribute sched.first"),
+        ("import sched; timers = sched.scheduler(); timers.first = value", None),
+    ],
+)
+def test_a_library_that_a_run_imports_first_is_watched(step, name, tmp_path, monkeypatch):
+    monkeypatch.setitem(sys.modules, "sched", None)  # so that the module is put back afterwards
+    del sys.modules["sched"]
+    (tmp_path / "mine.py").write_text(
+        "from rayrdma import Protocol\n"
+        "def mark(module, value): module.first = value\n"
+        "class Mine(Protocol):\n"
+        "    name = 'mine'\n"
+        f"    async def propose(self, value): {step}; self.process.decide('v0')\n"
+    )
+    if name is None:
+        assert Experiment(f"{tmp_path}/mine.py:Mine").run().verdict == "decided"
+    else:
+        with pytest.raises(ProtocolError, match=f"changes {name}"):
+            Experiment(f"{tmp_path}/mine.py:Mine").run()
+
+
+def test_a_class_that_type_creates_belongs_to_its_creator_and_is_watched():
+    mine = type("Mine", (Base,), {"first": None, "act": lambda self, value: setattr(type(self), "first", value)})
+    assert (mine.__module__, types.new_class("Mine", (Base,)).__module__) == (__name__, __name__)
+    with pytest.raises(ProtocolError, match=r"changes the class attribute Mine\.first"):
+        Experiment(mine).run()
 
 
 def test_a_variable_of_an_enclosing_function_is_refused():
