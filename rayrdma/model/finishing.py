@@ -27,9 +27,12 @@ def has_finished(protocol: Protocol, has_returned: bool) -> bool:
 
 
 def is_only_settled(protocol: Protocol, has_returned: bool) -> bool:
-    """Return whether a process has finished only by its own word, so that a later step may still make it decide."""
+    """Return whether a process has finished only by its own word, so that a later step may still make it decide.
+
+    One that has settled after its last slot counts as decided, or each round of a log would last until its limit.
+    """
     process = protocol.process
-    has_decided = process.decided_before_restart or (process.decided and not process.slot)
+    has_decided = process.decided_before_restart or process.decided
     return protocol.settled and protocol.decides and not (has_decided or has_returned)
 
 

@@ -183,6 +183,18 @@ def test_a_round_lingers_until_the_users_limit_and_has_no_verdict_before_a_new_t
     assert Experiment(DecidesLater, run=RunConfig(max_events=50)).run().verdict == "unknown"
 
 
+class SettledLog(DecidesLater):
+    async def propose(self, value):
+        self.process.decide("v0", slot=1)
+        self.settled = True
+        await self.beat()
+
+
+def test_a_log_that_has_settled_after_its_last_slot_does_not_run_until_the_limit():
+    result = Experiment(SettledLog, run=RunConfig(max_events=9000)).run()
+    assert (result.verdict, result.round_log[0].stopped_at < 10) == ("decided", True)
+
+
 class DecidesTwice(DecidesLater):
     async def propose(self, value):
         self.process.decide("v0")
