@@ -36,7 +36,7 @@ def dry_run_upgrade(
     try:
         return call_in_subprocess(partial(_run_upgrade, first, arguments, state, name), timeout)
     except TimeoutError:
-        return f"it did not finish within {timeout:g} seconds"
+        return f"it did not finish within {timeout:g} seconds; pass a longer timeout"
 
 
 def _run_upgrade(first: ClassCode, arguments: bytes, state: bytes, name: str) -> int | bytes | str:

@@ -62,7 +62,7 @@ from rayrdma.actors.replicated.persistence.pool_replay import (
     stored_pools,
 )
 from rayrdma.actors.replicated.persistence.records import read_description, similar_stored_names
-from rayrdma.actors.replicated.persistence.storage_config import resolve_storage
+from rayrdma.actors.replicated.persistence.storage_config import STORAGE_PATH_VARIABLE, resolve_storage
 from rayrdma.actors.replicated.replica.directory_protocol import Directory
 from rayrdma.actors.replicated.replica.local_calls import LocalCalls
 from rayrdma.actors.replicated.replica.outbox_view import OutboxView
@@ -120,12 +120,11 @@ def find_or_restore(
         if storage is not None and not ref.spec.is_pool:  # each storage path has its own pools
             run_in_cluster(check_found, ref, storage)
         return ref
-    similar = (
-        []
-        if storage is None
-        else [each for each in similar_stored_names(storage.place) if not each.startswith(POOL_NAME_PREFIX)]
-    )
-    stored = f"; similar stored names: {', '.join(similar)}" if similar else ""
+    if storage is None:
+        stored = f"; if it is stored, pass storage_path or set {STORAGE_PATH_VARIABLE}"
+    else:
+        similar = [each for each in similar_stored_names(storage.place) if not each.startswith(POOL_NAME_PREFIX)]
+        stored = f"; similar stored names: {', '.join(similar)}" if similar else ""
     raise ValueError(f"there is no replicated actor {name!r}; there are {describe_running_actors()}{stored}")
 
 

@@ -187,3 +187,8 @@ def test_a_creation_that_is_refused_for_lack_of_the_path_leaves_no_child(world, 
     with pytest.raises(UsageError, match="this job has no storage path"):
         Parent.options(name="parent", pool=pool).remote()
     assert actor_names() <= before
+
+
+def test_a_lookup_without_a_storage_path_says_that_it_has_none(world):
+    with pytest.raises(ValueError, match="there are none; if it is stored, pass storage_path or set RAYRDMA_STORAGE"):
+        rayrdma.get_actor("bank")
