@@ -85,7 +85,9 @@ def reachable_code(cls: type, method: str) -> Iterator[tuple[CodeType, dict[str,
     functions = [*_methods_named(cls, method)]
     for function in functions:  # the loop appends to the list
         # A name may be that of any method of the classes that the module knows, such as a record's.
-        owners = [cls, *(each for each in [*function.__globals__.values()] if issubclass(type(each), type))]
+        # Those of rayrdma are left out, because the code that executes the read would count as a part of it.
+        classes = [each for each in [*function.__globals__.values()] if issubclass(type(each), type)]
+        owners = [cls, *(each for each in classes if not str(each.__module__).startswith("rayrdma."))]
         for code in _with_nested(function.__code__):
             yield code, function.__globals__, owners
             for name in _foreign_names(code):

@@ -105,6 +105,8 @@ class WritingLines:
         settrace(on_call)
         try:
             return read()
+        except _Stopped:  # a thread that gets signals takes it for an interruption, and not for the read's result
+            return b""
         finally:
             settrace(None)
 

@@ -9,8 +9,10 @@ import pytest
 
 import rayrdma
 from rayrdma.replication.executor.writing_lines import find_writing_lines
+from rayrdma.replication.serde.calls import pack, unpack
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.testing import SimulatedCluster
+from tests.replication.pool_members import LedActor
 
 
 @dataclass
@@ -178,3 +180,11 @@ def test_a_debugger_sees_a_read_that_is_not_due():
                 index.peek(2, adds=True)
         finally:
             sys.settrace(outer)
+
+
+def test_a_read_is_stopped_on_a_thread_that_gets_signals():
+    sessions = LedActor(Table).sessions
+    for _ in range(4):
+        sessions.read("rarely", pack(("not",)))
+    with pytest.raises(rayrdma.UsageError, match="is read-only but changes"):
+        unpack(sessions.read("rarely", pack(("attribute",))))
