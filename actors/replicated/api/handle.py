@@ -184,7 +184,7 @@ class Handle(Generic[T_co]):
         let_finish: bool = False,
         restart: Iterable[str] = (),
         interrupt: bool = False,
-    ) -> list[str]:
+    ) -> None:
         """Switch all replicas to a new version of the actor's class, and keep the state.
 
         If the new class has a class method ``migrate``, it receives the old attributes as a dict and returns the new
@@ -206,15 +206,13 @@ class Handle(Generic[T_co]):
                 Each that would is cancelled, and starts again from its first line. An edited endless loop needs this.
             interrupt: whether to cancel those in the middle of a round of their loop, which drops that round's work.
                 By default, the upgrade waits up to ``timeout`` until they are between two rounds.
-        Returns:
-            The names of the actors whose state ``migrate`` has converted.
         Raises:
             EnvironmentProblem: a node cannot run the new version, or does not finish within ``timeout``.
             UsageError: ``kind`` is not a class with public methods; the state, a pending message, a timer or a
                 coroutine does not fit the new version; or the replicas convert the state differently.
         """
         forbid_own_actor(self._origin)
-        return upgrade_actor(self._router, kind, timeout, let_finish, restart, interrupt)
+        upgrade_actor(self._router, kind, timeout, let_finish, restart, interrupt)
 
     @unless_the_actor_has_it
     def status(self) -> Status:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import logging
 import time
 from collections.abc import Iterable, Mapping
 from functools import cache, partial
@@ -31,7 +32,6 @@ from rayrdma.actors.replicated.directory.name_lock import UpgradeLock
 from rayrdma.actors.replicated.directory.recovery import router_for
 from rayrdma.actors.replicated.node.errors import ActorStopped
 from rayrdma.actors.replicated.outside.task_variables import check_no_task_credentials
-from rayrdma.actors.replicated.persistence.pool_replay import format_name_list
 from rayrdma.actors.replicated.spec.limits import shape_for
 from rayrdma.actors.replicated.spec.settings import Settings
 from rayrdma.model.errors import EnvironmentProblem, UsageError, require_flags
@@ -54,6 +54,7 @@ RETRY_INTERVAL_S = 0.618
 A round number would meet a periodic task in the same phase each time.
 """
 
+logger = logging.getLogger(__name__)
 
 class _Interrupted(Exception):
     """A dry run has lost a process, which says nothing about the new code. The message is the reason."""
@@ -61,7 +62,7 @@ class _Interrupted(Exception):
 
 def upgrade_actor(
     router: CallRouter, cls: Any, timeout: float, let_finish: bool, restart: Iterable[str], interrupt: bool
-) -> list[str]:
+) -> None:
     """Upgrade an actor, or the matching actors of a pool, to a new version of their class. Implements `Handle.upgrade`.
 
     Args:
@@ -74,8 +75,7 @@ def upgrade_actor(
     ref = (current := router.locate()).ref
     ref.require_gateways()
     if cls is None:
-        rolling_restart(gateways_of(ref.log.name), timeout)
-        return []
+        return rolling_restart(gateways_of(ref.log.name), timeout)
     settings = None if isinstance(cls, type) else getattr(cls, "_settings", None)
     cls = cls if isinstance(cls, type) else getattr(cls, "_kind", cls)
     if not isinstance(cls, type):
@@ -91,9 +91,9 @@ def upgrade_actor(
     upgrade = partial(_upgrade_under_lock, cls, methods, options, timeout)
     if not ref.spec.is_pool:
         _check_same_options(cls, settings, ref)
-        has_migrated = upgrade(current)
+        _report_migration(cls, [ref.name] if upgrade(current) else [])
         router.refresh_version()
-        return [ref.name] if has_migrated else []
+        return None
     label = f"{cls.__module__}.{cls.__qualname__}"
     members = [member for member in pool_of(ref).members(MAX_POOL_MEMBERS) if member.facts.kind == label]
     if not members:
@@ -110,11 +110,8 @@ def upgrade_actor(
                 lock.check()
                 with contextlib.suppress(ActorStopped):
                     migrated += [member.name] if upgrade(router_for(member).locate()) else []
-        except Exception as error:
-            if migrated:
-                error.add_note(f"Before that, {cls.__name__}.migrate has converted {format_name_list(migrated)}.")
-            raise
-    return migrated
+        finally:
+            _report_migration(cls, migrated)
 
 
 def _running_code(members: Iterable[PooledRef]) -> dict[str, ClassCode]:
@@ -125,6 +122,15 @@ def _running_code(members: Iterable[PooledRef]) -> dict[str, ClassCode]:
         with contextlib.suppress(ActorStopped):
             running[member.name] = read(router_for(member).read_version())
     return running
+
+
+def _report_migration(cls: type, names: list[str]) -> None:
+    """Say that ``migrate`` has run. Only the operator can know that a class is older than the actor, and not newer."""
+    if names:
+        logger.warning(
+            "%s.migrate has converted the state of %s; if this was a rollback, check that it needed that",
+            *(cls.__name__, repr(names[0]) + (f" and {len(names) - 1} more" if names[1:] else "")),
+        )
 
 
 def _check_same_options(cls: type, settings: Settings | None, ref: ActorRef) -> None:

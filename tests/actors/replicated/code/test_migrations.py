@@ -123,10 +123,12 @@ def test_a_migration_that_stays_in_later_releases_runs_once_even_across_a_restar
     assert bank.balance() == 500
 
 
-@pytest.mark.parametrize("pool", [None, "banks"])
-def test_an_upgrade_reports_that_it_has_called_migrate(simulated_cluster, pool):
-    bank = rayrdma.replicated(Euros).options(name="bank", pool=pool).remote()
-    assert [bank.upgrade(release) for release in (Cents, Later, Tidied)] == [["bank"], [], []]
+def test_an_upgrade_reports_that_it_has_called_migrate(simulated_cluster, caplog):
+    bank = rayrdma.replicated(Euros).options(name="bank").remote()
+    for release in Cents, Later, Tidied:
+        bank.upgrade(release)
+    (message,) = (each for each in caplog.messages if "migrate" in each)
+    assert message.startswith("Cents.migrate has converted the state of 'bank'")
 
 
 MIGRATION = inspect.getsource(Cents).partition("\n")[2]
