@@ -264,9 +264,7 @@ class Handle(Generic[T_co]):
                     router = router.locate(LOCATE_BEFORE_STOP_TIMEOUT_S)
             except (MoveFailed, GetTimeoutError):
                 is_moving = bool(router.ref.method_suffix)
-            except (
-                EnvironmentProblem
-            ):  # the restore is refused, as for a missing variable, which deleting does not need
+            except EnvironmentProblem:  # a refused restore, as for a missing variable, does not prevent deleting
                 if keep_history or router.ref.method_suffix or router.ref.spec.storage is None:
                     raise
                 run_in_cluster(delete_unrestored, find_receiver, router.ref.name, router.ref.spec)

@@ -104,11 +104,8 @@ class World:
             clock.install(kernel, linker)
             signals.install(kernel, linker)
             _record_broken_invariants(kernel, linker)
-            for lasting in (
-                install,
-                record_variables,
-                dedicate_process,
-            ):  # these would change the test's process for good
+            # These would change the test's own process for good.
+            for lasting in install, record_variables, dedicate_process:
                 linker.substitute(lasting, lambda: None)
             linker.substitute(shares_generator, lambda: False)
             for part in (self.host, self.disk, Modules(kernel), self.network, self.ray):
