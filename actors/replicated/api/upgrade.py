@@ -56,6 +56,7 @@ A round number would meet a periodic task in the same phase each time.
 
 logger = logging.getLogger(__name__)
 
+
 class _Interrupted(Exception):
     """A dry run has lost a process, which says nothing about the new code. The message is the reason."""
 
