@@ -15,9 +15,10 @@ from __future__ import annotations
 import math
 import random
 from abc import abstractmethod
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping, Sequence
 from operator import index
+from types import NoneType
 from typing import Any
 
 from rayrdma.model.cached import cached_property
@@ -55,6 +56,13 @@ number that it used before.
 """
 Arrival = tuple[int, int, Record, int]
 """A message that has not been received: its number in the order of arrival, its sender, itself and its depth."""
+MAX_LISTED_MEMORIES = 64
+"""With more memories, a process keeps entries only for those that it uses. Lists would take n² words in all."""
+
+
+def _table_by_memory(memories: int) -> Any:
+    """Return a table that has None for each memory."""
+    return [None] * memories if memories <= MAX_LISTED_MEMORIES else defaultdict(NoneType)
 
 
 class Process(WaitContext):
@@ -99,8 +107,8 @@ class Process(WaitContext):
         self.decision: Value = None
         self.decision_depth = 0
         self.ready = deque()
-        self._outstanding: list[Operation | None] = [None] * memories
-        self._queued: list[deque[Operation] | None] = [None] * memories
+        self._outstanding: list[Operation | None] = _table_by_memory(memories)
+        self._queued: list[deque[Operation] | None] = _table_by_memory(memories)
         # The messages that have not been received, by type, so that a `receive` does not scan those of other types.
         self._inbox: dict[type[Record], deque[Arrival]] = {}
         self._arrivals = 0
@@ -465,7 +473,7 @@ class Process(WaitContext):
         self.decided_before_restart |= self.decided and not self.slot
         self.decided, self.decision, self.slot = False, None, 0
         self._inbox, self._receivers, self._elections, self._depositions = {}, [], [], []
-        self._queued = [None] * len(self.memories)
+        self._queued = _table_by_memory(len(self.memories))
         self.ready.clear()
 
     def _check_register(self, region: str, register: int) -> None:

@@ -95,12 +95,13 @@ class LocalProcess(Process):
     @property
     def outstanding(self) -> list[Operation | None]:
         """The operation in flight at each memory, or None for a memory that has none."""
-        return self._outstanding
+        return [self._outstanding[memory] for memory in self.memories]
 
     @property
     def queued(self) -> list[list[Operation]]:
         """For each memory, the operations that will be issued after the outstanding one completes."""
-        return [[waiting for waiting in queue or () if not waiting.task.fenced] for queue in self._queued]
+        queues = (self._queued[memory] or () for memory in self.memories)
+        return [[waiting for waiting in queue if not waiting.task.fenced] for queue in queues]
 
     @property
     def elections(self) -> list[Leadership]:
