@@ -30,11 +30,12 @@ class Permission:
         self.read = frozenset(read)
         self.write = frozenset(write)
         self.readwrite = frozenset(readwrite)
-        self.readers = self.read | self.readwrite
-        self.writers = self.write | self.readwrite
-        if len(self.readers | self.write) != len(self.read) + len(self.write) + len(self.readwrite):
+        # A union would copy its one operand, and on a graph every memory has permissions of its own.
+        self.readers = self.read | self.readwrite if self.read else self.readwrite
+        self.writers = self.write | self.readwrite if self.write else self.readwrite
+        named = self.readers | self.write if self.write else self.readers
+        if len(named) != len(self.read) + len(self.write) + len(self.readwrite):
             raise UsageError(f"the sets of a permission must be disjoint, not {self!r}")
-        named = self.readers | self.write
         self.highest = max(named, default=-1)
         if min(named, default=0) < 0:
             raise UsageError(f"processes count from 0, but {self!r} has a negative process id")
