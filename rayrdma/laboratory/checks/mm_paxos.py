@@ -8,18 +8,17 @@ number of crashes tolerated. A *block* is one process's register in a memory, wi
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 
-from rayrdma.model.graph import Graph
 from rayrdma.model.operations import COMPARE_AND_SWAP
-from rayrdma.model.trace import Delivered, TookEffect
+from rayrdma.model.trace import Delivered, Sent, TookEffect
 from rayrdma.protocols.disk_paxos import BLOCKS
 from rayrdma.protocols.mm_paxos import AcceptedBy, MMPaxosOptimal
 from rayrdma.protocols.mm_paxos_linear import EMPTY
 
 from . import disk_paxos, paxos
-from .observation import Check, Observation, Violation, events
-from .paxos import Chosen, TracedMessage, sent
+from .observation import Check, Observation, Violation
+from .paxos import Chosen
 
 
 def g1_one_value_a_ballot(observation: Observation) -> Violation | None:
@@ -29,7 +28,7 @@ def g1_one_value_a_ballot(observation: Observation) -> Violation | None:
 
 def g2_accepted_value_stays(observation: Observation) -> Violation | None:
     """Check G2: once a quorum of memories accepted value v in ballot b, every higher ballot proposes v."""
-    chosen = _choices(observation, sent(observation))
+    chosen = _choices(observation, Sent)
     return paxos.chosen_value_stays("G2", paxos.proposed(observation), chosen)
 
 
@@ -41,7 +40,9 @@ def g3_promises_are_kept(observation: Observation) -> Violation | None:
 
 def g3_swaps_keep_promises(observation: Observation) -> Violation | None:
     """Check G3 for blocks that are changed by compare-and-swap."""
-    for _, event in events(observation, TookEffect):
+    for event in observation.trace or ():
+        if type(event) is not TookEffect:
+            continue
         if event.region == BLOCKS and event.operation is COMPARE_AND_SWAP and event.response == event.argument[0]:
             old, new = event.response or EMPTY, event.argument[1]
             if new.mbal < old.mbal or new.bal < old.bal or new.bal > new.mbal:
@@ -51,32 +52,55 @@ def g3_swaps_keep_promises(observation: Observation) -> Violation | None:
 
 def g4_decisions_were_accepted(observation: Observation) -> Violation | None:
     """Check G4: before a value is decided, messages have arrived showing that a quorum accepted it in one ballot."""
-    heard = [TracedMessage(position, event.sender, event.message) for position, event in events(observation, Delivered)]
-    return paxos.decisions_were_chosen("G4", _choices(observation, heard), paxos.decisions(observation))
+    return paxos.decisions_were_chosen("G4", _choices(observation, Delivered), paxos.decisions(observation))
 
 
-def _choices(observation: Observation, messages: Iterable[TracedMessage]) -> Iterator[Chosen]:
-    """Yield the values that a quorum of memories accepted, according to the `AcceptedBy` messages given."""
-    graph = observation.graph
-    assert graph is not None
+def _choices(observation: Observation, kind: type[Sent] | type[Delivered]) -> Iterator[Chosen]:
+    """Yield the values that a quorum of memories accepted, according to the `AcceptedBy` messages sent or delivered."""
     carried = paxos.values(paxos.proposed(observation))
-    replies: dict[int, set[tuple[int, int]]] = defaultdict(set)
-    chosen_ballots: set[int] = set()
-    optimal = issubclass(observation.protocol, MMPaxosOptimal)
-    for position, speaker, message in messages:
-        if isinstance(message, AcceptedBy) and message.ballot in carried and message.ballot not in chosen_ballots:
-            answers = replies[message.ballot]
-            answers.add((speaker, message.acceptor))
-            if _all_in_reach(answers, graph) if optimal else 2 * len({memory for _, memory in answers}) > graph.n:
-                chosen_ballots.add(message.ballot)
-                yield Chosen(position, message.ballot, carried[message.ballot])
+    quorum = _AllInReach if issubclass(observation.protocol, MMPaxosOptimal) else _Majority
+    quorums: dict[int, _Majority | _AllInReach] = defaultdict(lambda: quorum(observation))
+    for position, event in enumerate(observation.trace or ()):
+        if type(event) is not kind:
+            continue
+        assert isinstance(event, (Sent, Delivered))
+        if isinstance(message := event.message, AcceptedBy) and message.ballot in carried:
+            speaker = event.sender if isinstance(event, Delivered) else event.process
+            if quorums[message.ballot].is_complete_with(speaker, message.acceptor):
+                yield Chosen(position, message.ballot, carried.pop(message.ballot))
 
 
-def _all_in_reach(answers: set[tuple[int, int]], graph: Graph) -> bool:
-    """Return whether n - f processes have each replied on behalf of every memory that they can reach."""
-    assert graph.resilience is not None
-    complete = sum(all((speaker, memory) in answers for memory in graph.closed(speaker)) for speaker in range(graph.n))
-    return complete >= graph.n - graph.resilience
+class _Majority:
+    """The replies in one ballot, of which a quorum covers more than half of the memories."""
+
+    def __init__(self, observation: Observation) -> None:
+        self._n = observation.n
+        self._memories: set[int] = set()
+
+    def is_complete_with(self, speaker: int, memory: int) -> bool:
+        """Add a reply, and return whether the replies are a quorum."""
+        self._memories.add(memory)
+        return 2 * len(self._memories) > self._n
+
+
+class _AllInReach:
+    """The replies in one ballot, of which a quorum has n - f processes reply for every memory that they can reach."""
+
+    def __init__(self, observation: Observation) -> None:
+        assert observation.graph is not None
+        assert observation.graph.resilience is not None
+        self._graph = observation.graph
+        self._lacking = observation.n - observation.graph.resilience
+        self._unanswered: dict[int, set[int]] = {}
+
+    def is_complete_with(self, speaker: int, memory: int) -> bool:
+        """Add a reply, and return whether the replies are a quorum."""
+        if speaker not in self._unanswered:
+            self._unanswered[speaker] = {*self._graph.closed(speaker)}
+        if memory in (unanswered := self._unanswered[speaker]):
+            unanswered.remove(memory)
+            self._lacking -= not unanswered
+        return self._lacking <= 0
 
 
 MM_PAXOS: tuple[Check, ...] = (

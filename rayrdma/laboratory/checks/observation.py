@@ -118,15 +118,10 @@ def cached_per_observation(work: Callable[[Observation], T]) -> Callable[[Observ
 
 def events(observation: Observation, kind: type[E]) -> list[tuple[int, E]]:
     """Return (trace position, event) for all events of one type."""
-    found: list[tuple[int, E]] = _by_kind(observation).get(kind, [])
-    return found
-
-
-@cached_per_observation
-def _by_kind(observation: Observation) -> dict[type[Event], list[tuple[int, Any]]]:
-    found: dict[type[Event], list[tuple[int, Any]]] = {}
-    for position, event in enumerate(observation.trace or ()):
-        found.setdefault(type(event), []).append((position, event))
+    derived = observation.derived
+    if kind not in derived:  # each type on demand, because the pairs take as much memory as the events
+        derived[kind] = [pair for pair in enumerate(observation.trace or ()) if type(pair[1]) is kind]
+    found: list[tuple[int, E]] = derived[kind]
     return found
 
 

@@ -159,7 +159,12 @@ def decisions(observation: Observation) -> list[tuple[int, int, Value]]:
 @cached_per_observation
 def proposed(observation: Observation) -> list[BallotUse]:
     """Return the uses of ballots in all `Prepare` and `Accept` messages of the run."""
-    return uses(sent(observation))
+    # Most messages of a large run are replies, and `sent` would keep a tuple for each.
+    return uses(
+        TracedMessage(position, event.process, event.message)
+        for position, event in enumerate(observation.trace or ())
+        if type(event) is Sent and isinstance(event.message, (Prepare, Accept))
+    )
 
 
 def uses(messages: Iterable[TracedMessage]) -> list[BallotUse]:
