@@ -17,6 +17,7 @@ from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Any
 
 from rayrdma.actors.replicated.determinism.patches import Patch
+from rayrdma.replication.serde.builtin_classes import set_member
 
 Wrap = Callable[[Any], Callable[..., Any]]
 """Returns the replacement for a function, given a copy of the function that is never redirected."""
@@ -147,12 +148,6 @@ def _referrers(targets: list[Any]) -> list[Any]:
         gc.freeze()
 
 
-def _set_member(cls: type, name: str, value: object) -> None:
-    """Set an attribute of a class, even of a built-in one."""
-    gc.get_referents(vars(cls))[0][name] = value
-    ctypes.pythonapi.PyType_Modified(ctypes.py_object(cls))
-
-
 def redirect_lookup(instance: object, name: str, wrap: Wrap) -> Iterator[Patch]:
     """Yield the patch that redirects future lookups of a method on one instance of a compiled class."""
     cls = type(instance)
@@ -164,7 +159,7 @@ def redirect_lookup(instance: object, name: str, wrap: Wrap) -> Iterator[Patch]:
                 return original
             return replacement if other is instance else original.__get__(other, owner)
 
-    yield Patch(partial(_set_member, cls, name, Descriptor()), partial(_set_member, cls, name, original))
+    yield Patch(partial(set_member, cls, name, Descriptor()), partial(set_member, cls, name, original))
 
 
 ClassMethodWrap = Callable[[type, Any], Callable[..., Any]]
@@ -225,12 +220,12 @@ def _class_method_redirection(
             redirected(method)
 
     def apply() -> None:
-        _set_member(cls, name, Descriptor())
+        set_member(cls, name, Descriptor())
         for patch in bound_patches:
             patch.apply()
 
     def undo() -> None:
-        _set_member(cls, name, original)
+        set_member(cls, name, original)
         for patch in bound_patches:
             patch.undo()
 

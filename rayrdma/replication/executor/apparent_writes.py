@@ -74,7 +74,7 @@ def _inspect(cls: type, method: str) -> tuple[bool, frozenset[str]]:
     """Return whether the code that a method may reach may change anything, and the names that it uses."""
     names: set[str] = set()
     for code, namespace, owners in reachable_code(cls, method):
-        if _stores(code) or _calls_unknown(code, namespace, owners):
+        if _stores(code) or any(unknown_calls(code, namespace, owners)):
             return True, frozenset()
         names.update(code.co_names)
     return False, frozenset(names)
@@ -102,21 +102,19 @@ def _is_librarys(function: FunctionType) -> bool:
     return is_library_file(function.__code__.co_filename)
 
 
-def _calls_unknown(code: CodeType, namespace: dict[str, Any], owners: list[type]) -> bool:
-    """Return whether code uses a function or a method that is neither the user's nor known to change nothing."""
+def unknown_calls(code: CodeType, namespace: dict[str, Any], owners: list[type]) -> Iterator[Step]:
+    """Yield each use of a function or a method that is neither the user's nor known to change nothing."""
     for before, step in pairwise(steps_in(code)):
         name = step.argval
-        if step.opname == "CALL_FUNCTION_EX":  # with ``*args``, a method is loaded like any attribute
-            return True
-        if step.opname == "IMPORT_NAME" and name not in _HARMLESS_MODULES:
-            return True
-        if step.opname == "LOAD_GLOBAL" and not _is_harmless_global(name, namespace):
-            return True
         is_of_module = before.opname == "LOAD_GLOBAL" and isinstance(namespace.get(before.argval), ModuleType)
         is_unlisted = step.opname == "LOAD_METHOD" and not is_of_module and name not in LOOKUP_NAMES
-        if is_unlisted and all(_is_librarys(each) for owner in owners for each in _methods_named(owner, name)):
-            return True
-    return False
+        if (
+            step.opname == "CALL_FUNCTION_EX"  # with ``*args``, a method is loaded like any attribute
+            or (step.opname == "IMPORT_NAME" and name not in _HARMLESS_MODULES)
+            or (step.opname == "LOAD_GLOBAL" and not _is_harmless_global(name, namespace))
+            or (is_unlisted and all(_is_librarys(each) for owner in owners for each in _methods_named(owner, name)))
+        ):
+            yield step
 
 
 def _is_harmless_global(name: str, namespace: dict[str, Any]) -> bool:
@@ -184,14 +182,16 @@ def _assignments(code: CodeType, steps: list[Step]) -> list[tuple[str, str]]:
     return assigned
 
 
-def _fresh_variables(assigned: list[tuple[str, str]]) -> set[str]:
+def fresh_variables(code: CodeType, steps: list[Step]) -> set[str]:
+    """Return the variables that only ever hold a container which their function has created."""
+    assigned = _assignments(code, steps)
     return {name for name, _ in assigned} - {name for name, source in assigned if source not in _NEW_CONTAINERS}
 
 
 def _foreign_names(code: CodeType) -> list[str]:
     """Return the names that code uses, except as methods of its own new containers. ``seen.add`` is not the user's."""
     steps = [*steps_in(code)]
-    fresh = _fresh_variables(_assignments(code, steps))
+    fresh = fresh_variables(code, steps)
     own = Counter(
         step.argval
         for before, step in pairwise(steps)
@@ -205,7 +205,7 @@ def _stores(code: CodeType) -> bool:
     """Return whether code changes an object in place, other than a container that it has just created."""
     steps = [*steps_in(code)]
     assigned = _assignments(code, steps)
-    fresh = _fresh_variables(assigned)
+    fresh = fresh_variables(code, steps)
     # ``items += more`` changes a list of the state in place, unlike ``total += n`` after ``total = 0``.
     in_place = [target for step, target in pairwise(steps) if step.opname == "BINARY_OP" and "=" in step.argrepr]
     aliases = {name for name, source in assigned if source not in (*_NEW_CONTAINERS, "LOAD_CONST", "BINARY_OP")}

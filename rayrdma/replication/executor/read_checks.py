@@ -4,7 +4,7 @@ A method's reads 1, 2, 4 and so on are due. The check is a dry run, which takes 
 caller waits for it if the state is cheap, and at any size if the method is more than a plain lookup. Those lookups of a
 costly state get their dry run in a fork. If that finds a change, later calls are refused.
 
-A read that is not due gets a dry run if it reaches a line that writes (see `writing_lines`).
+A read that is not due gets a dry run if it reaches a place that may write (see `writing_lines`).
 """
 
 from __future__ import annotations

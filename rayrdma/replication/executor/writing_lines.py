@@ -1,32 +1,56 @@
-"""Stops a read before a line that may change the state, so that it gets a dry run although it is not due.
+"""Stops a read before it may change the state, so that it gets a dry run although it is not due.
 
-The lines come from the bytecode of the user's functions that the read names. A read without such lines is not traced.
-A line that stores into the instance, or into one of its built-in containers, needs a dry run whenever it is reached.
-Any other, such as a store into a helper's argument, is trusted once a dry run that has reached it has passed.
+A read is stopped at a miss in a ``defaultdict``, and at a line of the user's that changes an object or passes a part of
+the state to a library. The lines come from the bytecode of the functions that the read names. A read without such lines
+is not traced. If the dry run passes, each place that it has reached is trusted from then on, unless it has written to a
+part of the state. Such a write has changed nothing only by chance, so it needs a dry run whenever it is reached.
+
+CPython has no write barrier, so two changes are left to the due reads: one that a library makes on some calls from a
+line but not on the first, and one by a line whose variable has first held the read's own object.
 """
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict, deque
-from collections.abc import Callable, Iterator
+from collections import Counter, deque
+from collections.abc import Callable, MutableMapping, MutableSequence, MutableSet
+from contextlib import suppress
+from functools import partial
 from itertools import takewhile
+from operator import attrgetter
 from sys import gettrace, settrace
 from types import CodeType, FrameType
 from typing import Any, NamedTuple, TypeAlias
 
-from rayrdma.replication.executor.apparent_writes import CHANGING_NAMES, LOOKUP_NAMES, Step, reachable_code, steps_in
+from rayrdma.model.source_location import is_library_file
+from rayrdma.replication.executor.apparent_writes import (
+    CHANGING_NAMES,
+    LOOKUP_NAMES,
+    Step,
+    fresh_variables,
+    reachable_code,
+    steps_in,
+    unknown_calls,
+)
+from rayrdma.replication.executor.missing_keys import read_with_listener
 from rayrdma.replication.serde.calls import error_in
 from rayrdma.replication.serde.paths import attributes_of
+from rayrdma.replication.serde.pickling import CloudPickler
+from rayrdma.replication.serde.plain_data import is_of_library
 from rayrdma.replication.serde.records import pickles_itself
+from rayrdma.replication.serde.state import state_pieces
 
 Path: TypeAlias = tuple[str, ...]
-"""How code has got a value: a parameter's name, followed by attributes, `_ITEM`s and `_RESULT`s."""
+"""How code has got a value: a variable's name, followed by attributes, `_ITEM`s and `_RESULT`s."""
+_Function: TypeAlias = tuple[str, int]
+"""A function's name and first line. An id would not do, because a script's class gets new code with each load."""
+_Line: TypeAlias = tuple[_Function, int]
+_function_of: Callable[[CodeType], _Function] = attrgetter("co_qualname", "co_firstlineno")
 _ITEM, _RESULT = "[]", "()"
-_CONTAINERS = dict, list, set, deque, bytearray
+_CONTAINERS = MutableMapping, MutableSequence, MutableSet
 _CHANGING_METHODS = CHANGING_NAMES | {"difference_update", "intersection_update", "symmetric_difference_update"}
 _CHANGING_FUNCTIONS = frozenset({"heapify", "heappop", "heappush", "heapreplace", "insort", "shuffle"})
 _STORING_FUNCTIONS = frozenset({"setattr", "delattr", "next"})
-_MISSING = object()
+_LOOKUP_METHODS = frozenset({"__getitem__", "format_map"})
 
 
 class _Stopped(BaseException):
@@ -45,18 +69,24 @@ class _Write(NamedTuple):
 
 
 class WritingLines:
-    """The lines at which one read-only method may write.
+    """The places at which one read-only method may write.
 
     Args:
-        lines: by the id of a function's code, and then by line number.
-        code: those functions, so that their ids stay in use.
-        tables: the attributes that it names and that hold a ``defaultdict``, in which a lookup is a write.
+        lines: what each line is known to write. That is nothing for a line that only calls other code.
+        code: the functions that the method names, starting with itself.
     """
 
-    def __init__(self, lines: dict[int, dict[int, list[_Write]]], code: list[CodeType], tables: list[str]) -> None:
-        self._lines, self._code, self._tables = lines, code, tables
+    def __init__(self, lines: dict[_Line, list[_Write]], code: list[CodeType]) -> None:
+        self._lines, self._method = lines, _function_of(code[0])
+        self._with_finally = {*map(_function_of, filter(_handles_everything, code))}
+        self._trusted_misses: set[frozenset[tuple[_Function, int]]] = set()
+        self._is_stopped = False
+        self._distrust({*lines})
+
+    def _distrust(self, lines: set[_Line]) -> None:
+        self.untrusted, self._traced = lines, {function for function, _ in lines}
         # A ``finally`` block would write while the read is being stopped, so it stops before such a function.
-        self._unstoppable = {id(each) for each in code if _handles_everything(each)}
+        self._unstoppable = self._with_finally if any(map(self._lines.get, lines)) else set()
 
     def read(self, instance: Any, unchecked: Callable[[], bytes], checked: Callable[[], bytes]) -> bytes:
         """Return the result of ``unchecked``, or that of ``checked`` if the read turns out to need a dry run.
@@ -65,122 +95,180 @@ class WritingLines:
             instance: None for a pooled actor that is not loaded.
         """
         # A debugger or coverage would miss the read if its tracer were replaced.
-        if instance is None or (self._lines and gettrace() is not None):
+        if self.untrusted and (instance is None or gettrace() is not None):
             return checked()
-        attributes = attributes_of(instance) if self._tables else {}
-        sizes = [(table, len(table)) for table in map(attributes.get, self._tables) if isinstance(table, defaultdict)]
-        reached: list[tuple[int, int, bool]] = []
-        result = self._trace(instance, unchecked, reached) if self._lines else unchecked()
-        has_grown = False
-        for table, size in sizes:
-            while len(table) > size:  # the new keys are the last ones
-                has_grown = True
-                table.popitem()
-        if not (reached or has_grown):
-            return result
-        result = checked()
-        for key, line, is_certain in reached[:1]:
-            if not (is_certain or "is read-only but changes" in error_in(result)):
-                del self._lines[key][line]
-                if not self._lines[key]:
-                    del self._lines[key]
-        return result
+        self._is_stopped = False
+        # A thread that gets signals takes the exception for an interruption, and not for the read's result.
+        try:
+            result = read_with_listener(partial(self._trace, unchecked) if self.untrusted else unchecked, self._on_miss)
+            if not self._is_stopped:
+                return result
+        except _Stopped:
+            pass
+        return checked() if instance is None else self._learn(instance, checked)
 
-    def _trace(self, instance: Any, read: Callable[[], bytes], reached: list[tuple[int, int, bool]]) -> bytes:
-        lines, unstoppable = self._lines, self._unstoppable
+    def _stop(self) -> None:
+        self._is_stopped = True
+        raise _Stopped
+
+    def _on_miss(self, frame: FrameType) -> None:
+        if (site := self._site_of(frame)) and site not in self._trusted_misses:
+            self._stop()
+
+    def _site_of(self, frame: FrameType | None) -> frozenset[tuple[_Function, int]] | None:
+        """Return the instructions that have led from the method to a frame, or None if that works for rayrdma."""
+        site = []
+        while frame is not None and not str(frame.f_globals.get("__name__")).startswith("rayrdma."):
+            site.append((function := _function_of(frame.f_code), frame.f_lasti))
+            if function == self._method:
+                return frozenset(site)  # so that recursion does not produce ever new ones
+            frame = frame.f_back
+        return None
+
+    def _trace(self, read: Callable[[], bytes]) -> bytes:
+        untrusted, traced, unstoppable = self.untrusted, self._traced, self._unstoppable
 
         def on_call(frame: FrameType, event: str, _: Any) -> Any:
-            if (key := id(frame.f_code)) in unstoppable:
-                reached.append((key, frame.f_lineno, True))
-                raise _Stopped
-            return on_line if key in lines else None
+            if (key := _function_of(frame.f_code)) in unstoppable:
+                self._stop()
+            return partial(on_line, key) if key in traced else None
 
-        def on_line(frame: FrameType, event: str, _: Any) -> Any:
-            if event == "line" and (writes := lines[id(frame.f_code)].get(frame.f_lineno)):
-                is_certain = any(_is_certain(each, frame.f_locals, instance) for each in writes)
-                reached.append((id(frame.f_code), frame.f_lineno, is_certain))
-                raise _Stopped
-            return on_line
+        def on_line(key: _Function, frame: FrameType, event: str, _: Any) -> None:
+            if (key, frame.f_lineno) in untrusted and event == "line":
+                self._stop()
 
-        settrace(on_call)
-        try:
-            return read()
-        except _Stopped:  # a thread that gets signals takes it for an interruption, and not for the read's result
-            return b""
-        finally:
-            settrace(None)
+        return _with_tracer(on_call, read)
+
+    def _learn(self, instance: Any, checked: Callable[[], bytes]) -> bytes:
+        """Return the result of ``checked``. If its dry run passes, decide anew about each place that it has reached."""
+        targets: dict[_Line, dict[int, Any]] = {}
+        misses, functions = [], {key for key, _ in self._lines}
+
+        def on_event(frame: FrameType, event: str, _: Any) -> Any:
+            if event == "line" and (line := (_function_of(frame.f_code), frame.f_lineno)) in self._lines:
+                parts = (part for write in self._lines[line] for part in _changed_by(write, frame.f_locals, instance))
+                targets.setdefault(line, {}).update((id(part), part) for part in parts)
+            return on_event if _function_of(frame.f_code) in functions else None
+
+        read = partial(_with_tracer, on_event, checked) if gettrace() is None else checked
+        result = read_with_listener(read, lambda frame: misses.append(self._site_of(frame)))
+        if "is read-only but changes" not in error_in(result):
+            self._trusted_misses.update(filter(None, misses))
+            found = _ids_in_state(instance, {key for parts in targets.values() for key in parts})
+            writing = {line for line, parts in targets.items() if not found.isdisjoint(parts)}
+            self._distrust((self.untrusted - targets.keys()) | writing)
+        return result
+
+
+def _with_tracer(tracer: Callable[[FrameType, str, Any], Any], read: Callable[[], bytes]) -> bytes:
+    settrace(tracer)
+    try:
+        return read()
+    finally:
+        settrace(None)
 
 
 def find_writing_lines(instance: Any, method: str) -> WritingLines | None:
-    """Return the lines at which a method may write, or None if it has none."""
-    code = [each for each, *_ in reachable_code(type(instance), method)]
-    lines: dict[int, dict[int, list[_Write]]] = {}
-    for each in code:
-        parameters = each.co_varnames[: each.co_argcount + each.co_kwonlyargcount]
-        # The read's own arguments are copies, and a comprehension's only parameter is its iterator.
-        roots = parameters[:1] if each is code[0] else [name for name in parameters if name.isidentifier()]
-        for line, write in _writes_in([*steps_in(each)], {*roots, *{"self"} & {*each.co_freevars}}):
-            lines.setdefault(id(each), {}).setdefault(line, []).append(write)
-    names = {name for each in code for name in each.co_names}
-    tables = [name for name, part in attributes_of(instance).items() if name in names and isinstance(part, defaultdict)]
-    return WritingLines(lines, code, tables) if lines or tables else None
+    """Return the places at which a method may write, or None if it has none."""
+    reachable = [*reachable_code(type(instance), method)]
+    # A library's method that merely has the name of a called one would keep the read traced.
+    is_installed = bool(reachable) and is_library_file(reachable[0][0].co_filename)
+    reachable = [each for each in reachable if is_installed or not is_library_file(each[0].co_filename)]
+    steps = {id(code): [*steps_in(code)] for code, *_ in reachable}
+    lines: dict[_Line, list[_Write]] = {}
+    helpers: set[str] = set()  # the functions that have such lines, or call one that has
+    for code, namespace, owners in 2 * reachable[::-1]:  # callees usually come first, and a second pass gets the others
+        # A helper that is trusted may get a part of the state from another caller, so each call counts too.
+        calls = (
+            step
+            for step in steps[id(code)]
+            if step.opname.startswith("LOAD_") and type(step.argval) is str and step.argval in helpers
+        )
+        calling = {step.line for step in (*calls, *unknown_calls(code, namespace, owners))}
+        for line, writes in _writes_in(code, steps[id(code)], calling, code is reachable[0][0]).items():
+            known = lines.get(key := (_function_of(code), line), [])  # two lambdas may share a line
+            lines[key] = [*{*known, *writes}]
+            helpers.add(code.co_name)
+    every_step = (step for each in steps.values() for step in each)
+    looks_up = any(step.opname == "BINARY_SUBSCR" or step.argrepr in _LOOKUP_METHODS for step in every_step)
+    return WritingLines(lines, [code for code, *_ in reachable]) if lines or looks_up else None
 
 
-def _writes_in(steps: list[Step], roots: set[str]) -> Iterator[tuple[int, _Write]]:
-    """Yield each change of a value that a function has got from some of its variables, with its line."""
-    paths: dict[str, Path] = {name: (name,) for name in roots}
+def _writes_in(code: CodeType, steps: list[Step], calling: set[int | None], is_read: bool) -> dict[int, list[_Write]]:
+    """Return the lines that change a variable's value, or that pass a part of the state to the ``calling`` lines."""
+    parameters = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
+    # The read's own arguments are copies, and a comprehension's only parameter is its iterator.
+    roots = parameters[:1] if is_read else [name for name in parameters if name.isidentifier()]
+    origins: dict[str, Path] = {name: (name,) for name in (*roots, *{"self"} & {*code.co_freevars})}
     stores = Counter(step.argval for step in steps if step.opname in ("STORE_FAST", "STORE_DEREF"))
+    fresh = fresh_variables(code, steps)
+    lines: dict[int, list[_Write]] = {}
     for index, step in enumerate(steps):
-        if step.opname not in ("LOAD_FAST", "LOAD_DEREF") or step.argval not in paths:
+        if step.opname not in ("LOAD_FAST", "LOAD_DEREF") or not step.line:
             continue
-        path, use, is_store = _follow(steps, index, paths[step.argval])
+        rest, end, is_store = _follow(steps, index)
+        origin = origins.get(step.argval)
         called = next((each.argval for each in steps[index - 1 :: -1] if each.opname != "PUSH_NULL"), None)
-        if use is not None and use.opname in ("STORE_FAST", "STORE_DEREF"):
-            # After ``rows = sorted(rows)``, the variable may hold a copy.
-            paths.setdefault(use.argval, path if stores[use.argval] == 1 else (*path, _RESULT))
-        elif use is not None and step.line:
-            yield step.line, _Write(path, is_store)
-        elif step.line and type(called) is str and called in _CHANGING_FUNCTIONS | _STORING_FUNCTIONS:
-            yield step.line, _Write(path, called in _STORING_FUNCTIONS)
+        if is_store is None and type(called) is str and called in _CHANGING_FUNCTIONS | _STORING_FUNCTIONS:
+            is_store = called in _STORING_FUNCTIONS
+        if is_store is not None and (rest or step.argval not in fresh):
+            # After ``row = self.rows.get(key, Row())``, the variable does not always hold a part of the state.
+            starts = {(step.argval,), *([origin] if origin and _RESULT not in origin else [])}
+            lines.setdefault(step.line, []).extend(_Write((*start, *rest), is_store) for start in starts)
+        elif origin is not None:
+            if steps[end].opname in ("STORE_FAST", "STORE_DEREF"):
+                # After ``rows = sorted(rows)``, the variable may hold a copy.
+                name = steps[end].argval
+                origins.setdefault(name, (*origin, *rest, *[_RESULT] * (stores[name] > 1)))
+            if any(each.line in calling for each in steps[index : end + 1]):
+                lines.setdefault(step.line, [])
+    return lines
 
 
-def _follow(steps: list[Step], start: int, path: Path) -> tuple[Path, Step | None, bool]:
-    """Follow a value on the stack through lookups.
+def _follow(steps: list[Step], start: int) -> tuple[Path, int, bool | None]:
+    """Follow a variable's value on the stack through lookups.
 
     Returns:
-        The last value's path; the instruction that changes it or assigns it to a variable; whether that is a store.
+        The path from the variable to the last value; the index of the instruction that uses that; and
+        `_Write.is_store` if that instruction changes it, or else None.
     """
-    above, in_call = 0, False
-    for index in range(start + 1, len(steps)):
+    path: Path = ()
+    above, index = 0, start
+    while (index := index + 1) < len(steps):
         step = steps[index]
         name = step.opname
-        if in_call:
-            above += step.effect
-            in_call = above > 0
-        elif above == 0 and name == "LOAD_ATTR":
+        if above == 0 and name == "LOAD_ATTR":
             path += (step.argval,)
         elif above == 0 and name == "LOAD_METHOD":
-            if step.argval in _CHANGING_METHODS:
-                return path, step, False
+            end = _end_of_call(steps, index)
+            if step.argval in _CHANGING_METHODS:  # an array's ``add`` changes nothing, but then its result is used
+                return path, index, steps[end + 1].opname == "POP_TOP"
             if step.argval in LOOKUP_NAMES and step.argval not in ("get", "values", "items"):
                 break  # its result is a new object
             path += {"get": (_ITEM,), "values": (), "items": ()}.get(step.argval, (_RESULT,))
-            above, in_call = step.effect, True
+            index = end
         elif above == 0 and name in ("GET_ITER", "FOR_ITER", "UNPACK_SEQUENCE"):
             path += (_ITEM,) * (name == "GET_ITER")
             if name == "UNPACK_SEQUENCE" and steps[index + step.argval].opname == "STORE_FAST":
-                return path, steps[index + step.argval], False  # as in ``for key, row in self.rows.items()``
-        elif above == 0 and name in ("STORE_FAST", "STORE_DEREF"):
-            return path, step, False
+                return path, index + step.argval, None  # as in ``for key, row in self.rows.items()``
         elif above == 1 and name == "BINARY_SUBSCR" and not _is_slice(steps[index - 1]):
             path, above = (*path, _ITEM), 0
         elif _is_store(step, steps[index + 1 : index + 2], above):
-            return path, step, True
+            return path, index, True
         elif above == 1 and name == "BINARY_OP" and "=" in step.argrepr:  # ``rows += more`` changes a list in place
-            return path, step, False
+            return path, index, False
         elif (above := above + step.effect) <= 0 or "JUMP" in name:
             break
-    return path, None, False
+    return path, min(index, len(steps) - 1), None
+
+
+def _end_of_call(steps: list[Step], start: int) -> int:
+    """Return the index of the instruction that calls the method which another has loaded."""
+    above = 0
+    for index in range(start, len(steps) - 1):
+        if (above := above + steps[index].effect) <= 0:
+            return index
+    return start  # the effects of both branches of a conditional argument have been added up
 
 
 def _is_slice(key: Step) -> bool:
@@ -195,22 +283,41 @@ def _is_store(step: Step, following: list[Step], above: int) -> bool:
     return depths.get(step.opname) == above
 
 
-def _is_certain(write: _Write, variables: Any, instance: Any) -> bool:
-    """Return whether a write goes to a part of the instance. A container's first item stands for the others."""
-    part = variables.get(write.target[0], _MISSING)
-    if part is not instance:
-        return False
+def _changed_by(write: _Write, variables: Any, instance: Any) -> list[Any]:
+    """Return the object that a write changes, if that is known. A container's first item stands for the others."""
+    if (part := variables.get(write.target[0])) is None:
+        return []
+    if _RESULT in write.target:  # nobody stores into a result that is then dropped
+        return [instance] * write.is_store
     for name in write.target[1:]:
         if name != _ITEM:
-            kind: type = type(part)
-            if pickles_itself(kind):  # it may leave out a cache, which a read may fill
-                return False
-            part = attributes_of(part).get(name, _MISSING)
-        elif isinstance(part, dict | list | tuple | deque):
-            part = next(iter(dict.values(part) if isinstance(part, dict) else part), [])
-        else:  # it may return a copy, as an array does for a mask
-            return False
-    return part is not _MISSING and (write.is_store or isinstance(part, _CONTAINERS))
+            part = attributes_of(part).get(name)
+        elif not isinstance(part, dict | list | tuple | deque):  # it may return a copy, as an array does for a mask
+            return []
+        elif not part:
+            break
+        else:
+            part = next(iter(dict.values(part) if isinstance(part, dict) else part))
+    kind: type = type(part)
+    # A record that pickles itself may leave out a cache, which a read may fill.
+    may_cache = part is not instance and pickles_itself(kind) and not is_of_library(kind)
+    is_changed = issubclass(kind, _CONTAINERS) or (write.is_store and not may_cache)
+    return [part] if is_changed and part is not None else []
+
+
+def _ids_in_state(instance: Any, ids: set[int]) -> set[int]:
+    """Return those of some living objects' ids that belong to the state, which is what a pickle of it contains."""
+    found: set[int] = set()
+
+    class Finder(CloudPickler):
+        def persistent_id(self, part: Any) -> None:
+            if id(part) in ids:
+                found.add(id(part))
+
+    if ids:
+        with suppress(Exception):  # such a state gets no dry run either
+            state_pieces(instance, Finder)
+    return found
 
 
 def _handles_everything(code: CodeType) -> bool:

@@ -7,7 +7,7 @@ import operator
 import pytest
 
 import rayrdma
-from rayrdma.replication.executor import apparent_writes
+from rayrdma.replication.executor import apparent_writes, read_checks
 from rayrdma.replication.executor.apparent_writes import seems_to_write
 
 each_kind = pytest.mark.parametrize("options", [{}, {"pool": "pool"}], ids=["stand-alone", "pooled"])
@@ -101,6 +101,7 @@ def test_a_read_that_changes_a_costly_state_is_refused_and_changes_nothing(simul
 @each_kind
 def test_a_fork_finds_a_change_that_the_code_does_not_show(simulated_cluster, options, monkeypatch):
     monkeypatch.setattr(apparent_writes, "_inspect", lambda *_: (False, frozenset()))
+    monkeypatch.setattr(read_checks, "find_writing_lines", lambda *_: None)
     words = rayrdma.replicated(**options)(Vocabulary).options(name="words").remote()
     assert words.get(0) == 0
     simulated_cluster.advance(5)

@@ -1,10 +1,13 @@
 """A read that changes the state is refused on any call, and one that cannot write is not traced."""
 
 import heapq
+import random
 import sys
-from collections import defaultdict
+from collections import UserDict, defaultdict
 from dataclasses import dataclass
+from types import MethodDescriptorType
 
+import numpy as np
 import pytest
 
 import rayrdma
@@ -21,6 +24,9 @@ class Row:
 
     def touch(self):
         self.hits += 1
+
+    def raise_to(self, hits):
+        self.hits = max(self.hits, hits)
 
 
 class Table:
@@ -109,13 +115,146 @@ def test_a_change_is_refused_on_a_call_that_is_not_due(pool):
 OTHERS = "remember", "group", "cleaning_up"
 
 
-def test_a_read_that_changes_only_its_own_copies_is_not_traced():
-    assert find_writing_lines(Table(), "report") is None
+class Shop:
+    def __init__(self):
+        self.stock = {"": defaultdict(int, {"": 0}), "oslo": {"cellar": defaultdict(int)}}
+        self.ids, self.tags, self.row, self.rows = {"": 0}, {"": {""}}, Row(), {}
+        self.sums, self.generator, self.named = np.zeros(2), random.Random(1), UserDict({"": 0})
+
+    def _tags(self):
+        return self.tags[""]
+
+    def _row(self):
+        return self.row
+
+    @rayrdma.read
+    def nested(self, key):
+        return self.stock["oslo"]["cellar"][key] if key else 0
+
+    @rayrdma.read
+    def nested_by_helper(self, key):
+        return count(self.stock[""], key) if key else count(defaultdict(int), key)
+
+    @rayrdma.read
+    def by_helper(self, key):
+        return number(self.ids, key)
+
+    @rayrdma.read
+    def by_shared_helper(self, key):
+        if key:
+            return number(self.ids, key)
+        return number({}, key)
+
+    @rayrdma.read
+    def by_record(self, key):
+        self.row.raise_to(len(key))
+
+    @rayrdma.read
+    def of_result(self, key):
+        self._tags().add(key)
+
+    @rayrdma.read
+    def of_variable(self, key):
+        row = self._row() or Row()
+        row.hits = len(key)
+
+    @rayrdma.read
+    def of_library(self, key):
+        return self.named.setdefault(key, 0)
+
+    @rayrdma.read
+    def library_method(self, key):
+        if key:
+            return self.generator.random()
+
+    @rayrdma.read
+    def library_function(self, key):
+        if key:
+            np.copyto(
+                src=1,
+                dst=self.sums,
+            )
+
+    @rayrdma.read
+    def summary(self, key):
+        groups = defaultdict(list)
+        groups[key].append(number({}, key))
+        tags = sorted(self.tags)
+        tags.reverse()
+        return float(np.mean(self.sums)), len(groups)
+
+    @rayrdma.read
+    def state(self):
+        return repr(vars(self) | {"generator": self.generator.getstate()})
+
+
+def number(ids, key):
+    return ids.setdefault(key, len(ids))
+
+
+def count(table, key):
+    return table[key]
+
+
+@pytest.mark.parametrize("pool", [None, "pool"])
+def test_a_change_is_refused_although_the_first_calls_changed_nothing(pool):
+    methods = [name for name in vars(Shop) if name.startswith(("nested", "by_", "of_", "library_"))]
+    with SimulatedCluster():
+        shop = rayrdma.replicated(Shop).options(name="shop", pool=pool).remote()
+        before = shop.state()
+        for method in methods:
+            for _ in range(5):
+                getattr(shop, method)("")
+            with pytest.raises(rayrdma.UsageError, match=f"{method} is read-only but changes"):
+                getattr(shop, method)("x")
+        assert shop.state() == before
+
+
+@pytest.mark.parametrize(("kind", "method", "args"), [(Table, "report", ()), (Shop, "summary", ("x",))])
+def test_a_read_that_changes_only_its_own_objects_gets_one_more_dry_run_and_is_then_not_traced(
+    monkeypatch, kind, method, args
+):
+    tried, sessions = spy_on_dry_runs(monkeypatch), LedActor(kind).sessions
+    for _ in range(31):
+        unpack(sessions.read(method, pack(args)))
+    assert len(tried) == 5 + 1
+    assert not sessions._read_checks.lines[method].untrusted
+
+
+@pytest.mark.parametrize("pool", [None, "pool"])
+def test_a_change_is_refused_in_a_class_that_is_shipped_by_value(pool):
+    class Counter:
+        count = 0
+
+        @rayrdma.read
+        def get(self, adds):
+            if adds:
+                self.count += 1
+
+    with SimulatedCluster():
+        counter = rayrdma.replicated(Counter).options(name="counter", pool=pool).remote()
+        for _ in range(5):
+            counter.get(False)
+        with pytest.raises(rayrdma.UsageError, match="get is read-only but changes"):
+            counter.get(True)
+
+
+def test_a_miss_outside_a_read_restores_defaultdict():
+    sessions = LedActor(Shop).sessions
+    for _ in range(3):
+        sessions.read("nested", pack(("",)))
+    assert defaultdict(int)["key"] == 0
+    assert type(vars(defaultdict)["__missing__"]) is MethodDescriptorType
+
+
+def spy_on_dry_runs(monkeypatch):
+    tried, try_read = [], ActorMachine.try_read
+    monkeypatch.setattr(ActorMachine, "try_read", lambda *args: tried.append(args[1]) or try_read(*args))
+    return tried
 
 
 def test_lines_that_are_harmless_or_not_reached_get_no_dry_runs(monkeypatch):
-    tried, try_read = [], ActorMachine.try_read
-    monkeypatch.setattr(ActorMachine, "try_read", lambda *args: tried.append(args[1]) or try_read(*args))
+    tried = spy_on_dry_runs(monkeypatch)
     with SimulatedCluster():
         table = rayrdma.replicated(Table).remote()
         for _ in range(31):
@@ -158,12 +297,11 @@ def test_a_method_of_a_local_container_is_not_taken_for_the_actors():
 
 
 def test_a_finally_block_that_is_not_reached_causes_no_dry_runs(monkeypatch):
-    tried, try_read = [], ActorMachine.try_read
-    monkeypatch.setattr(ActorMachine, "try_read", lambda *args: tried.append(args[1]) or try_read(*args))
+    tried = spy_on_dry_runs(monkeypatch)
     with SimulatedCluster():
         index = rayrdma.replicated(Index).remote()
         assert [index.peek(1) for _ in range(31)] == ["a"] * 31
-    assert tried.count("peek") == 5
+    assert tried.count("peek") == 5 + 1  # the actor has a method with the name of ``dict.get``
 
 
 def test_a_debugger_sees_a_read_that_is_not_due():
