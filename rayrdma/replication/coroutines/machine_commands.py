@@ -213,12 +213,8 @@ class CommandLayer(ActorMachine):
         is_waiting = scheduler and (scheduler.calls or scheduler.table.named.calls or self.next_due_ns < math.inf)
         return math.inf if is_waiting else super().keep_alive_seconds(moment)
 
-    def digest(self) -> int:
-        return super().digest() ^ self._calls_digest()
-
     def digest_without_instance(self) -> int:
-        """Return the part of `digest` that covers the outbox and the calls. It takes constant time."""
-        return self.outbox.digest() ^ self._calls_digest()
+        return self.outbox.digest() if self.scheduler is None else self.outbox.digest() ^ self._calls_digest()
 
     def _calls_digest(self) -> int:
         return 0 if self.scheduler is None else self.scheduler.table.last_ticket << 20 | len(self.scheduler.calls)

@@ -78,6 +78,7 @@ class Attempt:
     Attributes:
         actors: the actors that the command addresses.
         by_state: whether the call was known to be replicated by state before it ran.
+        expects_state: whether the state after it will probably be logged. A single flagged call may be a rare branch.
         is_due: whether the call is its method's first, second, fourth and so on.
         is_sampled: whether it is due, and the leader checks it.
         must_try: whether the leader also makes its trial, whatever that costs.
@@ -101,13 +102,9 @@ class Attempt:
         self.actors = actors
         self.command = command
         self.by_state = by_state
+        self.expects_state = by_state or info.flagged_in_a_row > 1
         self.is_due = info.calls.bit_count() == 1
         self.digest: Callable[[], int] | None = None
-
-    @property
-    def expects_state(self) -> bool:
-        """Whether the state after the call will probably be logged. A single flagged call may be a rare branch."""
-        return self.by_state or self.info.flagged_in_a_row > 1
 
     @property
     def may_be_tried(self) -> bool:

@@ -589,13 +589,19 @@ class ActorMachine:
         Raises:
             UsageError: a method has stored a value that cannot be copied. The message names the attribute.
         """
-        meter = self.execution.digest_work
-        opener = partial(_open_part, self.value, self._cached_by_commands, meter)
         try:
-            return digest(self.value, opener, meter, opens_plain_parts=False) ^ self.outbox.digest()
+            own = digest(self.value, self._open_own_part, self.execution.digest_work, opens_plain_parts=False)
         except Exception:
             check_copyable(self.value)
             raise
+        return own ^ self.digest_without_instance()
+
+    def _open_own_part(self, part: Any) -> tuple[str, Any]:
+        return _open_part(self.value, self._cached_by_commands, self.execution.digest_work, part)
+
+    def digest_without_instance(self) -> int:
+        """Return the part of `digest` that covers the outbox and any suspended calls. It takes constant time."""
+        return self.outbox.digest()
 
     def snapshot(self) -> bytes:
         """Return the class version, state and outbox, serialized. Raise UsageError if the state cannot be copied."""
