@@ -32,9 +32,10 @@ class Changes:
 
     Args:
         flag: is called with a change that may be harmless, so that the command is only replicated by state.
+        may_store: whether to `expect_store` from the start.
     """
 
-    def __init__(self, flag: Callable[[str], None]) -> None:
+    def __init__(self, flag: Callable[[str], None], may_store: bool) -> None:
         self._flag = flag
         self._variables: dict[tuple[int, str], tuple[Place, Any]] = {}
         self._labels: dict[Contents, str] = {}
@@ -45,7 +46,7 @@ class Changes:
         self._compared: set[Contents] = set()  # of the others, only the signs are compared
         self.released: list[Contents] = []  # those to compare as soon as a function starts that may store
         self.own_queues: list[Callable[[], object]] = []  # weak references to those that the command has created
-        self._may_store = False
+        self._may_store = may_store
         self._context_variables: dict[ContextVar[Any], Any] = {}
         self._settings: tuple[dict[str, Setting], dict[str, str]] | None = None
 

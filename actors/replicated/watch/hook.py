@@ -118,6 +118,7 @@ class ProfileHook:
         # Those and the quiet ones, by a key that is quicker than ``id``, which calls the audit hook. It is not unique.
         self._passed: dict[bytes, CodeType] = {}
         self._changes: Changes | None = None
+        self._may_store = False  # whether a function that may store has started before that record
         self._frames = FrameWatch()
         self._leftovers: dict[Leftovers, None] = {}  # those of the classes whose code the command has run
         self._inputs: Counter[str] = Counter()
@@ -222,8 +223,11 @@ class ProfileHook:
         if known.origin(module) is Origin.KNOWN:
             return None
         names = Names(code, namespace, self._verdicts.cls, known)
-        reasons = names.variables, names.kept, names.unseen, names.missing_modules, names.may_store
-        return partial(self._enter, names) if any(reasons) or names.may_view_tensor else None
+        if any((names.variables, names.kept, names.unseen, names.missing_modules, names.may_view_tensor)):
+            return partial(self._enter, names)
+        return (
+            partial(self._enter if names.attribute_setups else self._enter_storing, names) if names.may_store else None
+        )
 
     def _on_task_definition(self, frame: FrameType) -> None:
         self._skipped = frame
@@ -285,8 +289,16 @@ class ProfileHook:
             self._execution.effect = what
 
     def _record(self) -> Changes:
-        self._changes = self._changes or Changes(self._flag)
+        self._changes = self._changes or Changes(self._flag, self._may_store)
         return self._changes
+
+    def _enter_storing(self, names: Names, frame: FrameType) -> None:
+        """Like `_enter`, for a function that names no variable. Most commands then need no record at all."""
+        if self._changes is None and names.code not in self._verdicts.caches:
+            self._may_store = True
+            self._finished.add(id(names.code))
+        else:
+            self._enter(names, frame)
 
     def _enter(self, names: Names, frame: FrameType) -> None:
         """Record the variables of a function that starts, unless it has already run in this command."""
@@ -461,6 +473,7 @@ class ProfileHook:
         while self._leftovers:
             change = self._leftovers.popitem()[0].end()
             self._change = self._change or change
+        self._may_store = False
         if self._changes is None and not self._change:
             return ""
         self._frames.clear()
