@@ -11,7 +11,7 @@ import heapq
 import math
 import random
 import zlib
-from asyncio import _get_running_loop, _set_running_loop
+from asyncio import _enter_task, _get_running_loop, _leave_task, _set_running_loop, current_task
 from collections.abc import Callable, Sequence
 from itertools import count
 from sys import getprofile, setprofile
@@ -383,6 +383,9 @@ class Kernel:
         if loop is None and hook is None:
             self._hub.switch()
         else:
+            task = None if loop is None else current_task(loop)  # from Python 3.14, that belongs to the thread too
+            if loop is not None and task is not None:
+                _leave_task(loop, task)
             _set_running_loop(None)
             if hook is not None:
                 setprofile(None)
@@ -390,6 +393,8 @@ class Kernel:
                 self._hub.switch()
             finally:
                 _set_running_loop(loop)
+                if loop is not None and task is not None:
+                    _enter_task(loop, task)
                 if hook is not None:
                     setprofile(hook)
         if fiber.interruption is not None:
