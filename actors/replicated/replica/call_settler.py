@@ -271,12 +271,12 @@ class CallSettler:
         refusal = self._log(batch)
         if refusal is None:
             return []
-        # A search for the answer at fault would repeat the I/O of the code that they have resumed.
-        is_final = getattr(refusal, HAS_EFFECT, False) and not isinstance(refusal, StateTooLarge | StateNotCopyable)
+        # A search for the answer at fault, or a wait for room, would repeat the I/O of the code that they have resumed.
+        is_final = getattr(refusal, HAS_EFFECT, False)
         if len(batch) > 1 and not is_final:
             return [error for key, answer in batch.items() for error in self._settle({key: answer})]
         key, answer = next(iter(batch.items()))
-        if isinstance(refusal, StateTooLarge) and len(answer) <= self._state_bytes(key[0]):
+        if not is_final and isinstance(refusal, StateTooLarge) and len(answer) <= self._state_bytes(key[0]):
             self._without_room[key] = refusal
             return []
         # Such an answer would be refused again, so the waiting code gets the reason instead.

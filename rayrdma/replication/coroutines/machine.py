@@ -17,8 +17,9 @@ Rules:
     W5  Awaiting anything outside the actor is refused, except a durable reference (see `outside_calls`).
     W6  Replication by state needs a base without a tail. An upgrade needs an ordinary one, unless it carries the
         frames over (see `upgrade`).
-    W7  Accepted work ends only by its own fault. A limit refuses new calls, and only delays timers and answers. A task
-        that crashes two leaders (see `blame`), or whose own tick breaks a rule (see `triage`), is cancelled alone.
+    W7  Accepted work ends only by its own fault. A limit refuses new calls, and only delays timers and answers,
+        unless that would repeat I/O outside a step. A task that crashes two leaders (see `blame`), or whose own tick
+        breaks a rule (see `triage`), is cancelled alone.
 """
 
 from __future__ import annotations

@@ -79,7 +79,7 @@ class Planner:
         self._draining_since_ns = self._evicted_ns = self._force_ns = self._planned_ns = 0
         self._evicted: set[Task] = set()
         self._with_effects: set[str] = set()  # the labels of the tasks whose timers have had outside effects
-        self._deferred_since_ns, self._is_deferred = 0, False
+        self._deferred_since_ns = 0
         self._paused_until_ns = 0
         self._errors: list[str] = []
         self._reported = 0 if machine.scheduler is None else machine.scheduler.table.failed
@@ -219,10 +219,9 @@ class Planner:
             self.state_needed_ns = now_ns
         return Tick(due_ns, skip=skip) if len(due) > len(skip) or loop.ready or loop.parked else None
 
-    def on_effect(self, tasks: list[Task], is_rolled_back: bool) -> None:
+    def on_effect(self, tasks: list[Task]) -> None:
         """Record that the timers of these tasks have had an outside effect in the latest tick."""
         self._with_effects |= {task.label for task in tasks}
-        self._is_deferred = is_rolled_back
 
     def on_pass(self, tick: Tick) -> None:
         """Record that the leader has executed one of this planner's ticks."""
@@ -233,9 +232,7 @@ class Planner:
         """Record that such a tick was refused and rolled back, for example at the state's size limit."""
         assert self._machine.scheduler is not None
         self._close_verdict()
-        if self._is_deferred:
-            self._is_deferred = False
-        elif tick.due_ns:
+        if tick.due_ns:
             self._verdicts += self._triage.on_refusal(tick, refusal, self._machine.scheduler.loop, time_ns)
         elif self._draining_since_ns:  # the tail must not grow any further
             self._pause(refusal.reason, time_ns)

@@ -4,7 +4,8 @@ After a refusal, the timers fire one task at a time, the earliest first. Each ti
 few tasks at fault among many cost few ticks. A task whose own tick is refused is cancelled if its code is at fault.
 Otherwise, as at the size limit, it is *delayed*: its timers stay due, and fire once there is room.
 
-A tick ends with the first timers that do I/O. If it is refused, their tasks are cancelled without a search.
+A tick ends with the first timers that do I/O. If it is refused, even at the size limit, their tasks are cancelled
+without a search, because each further attempt would repeat that I/O.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ class Refusal(NamedTuple):
         duration_ns: how long the tick and its rollback have taken.
         is_fault: whether the code that ran is at fault, so that waiting would not help.
         growth_bytes: how much the tick would have added, if it was refused at the size limit.
-        acting: the numbers of the tasks whose timers have done I/O in it, with which the tick has ended.
+        acting: the numbers of the tasks that have done I/O in it, or `READY`.
     """
 
     reason: str
@@ -122,8 +123,8 @@ class TimerTriage:
         fired = (due.keys() & tick.only if tick.only else due.keys() - tick.skip) - {READY}
         # The tasks that need no timer are tried first, and are then taken to be innocent.
         may_be_ready_tasks = READY in due and not tick.only
-        if refusal.is_fault and refusal.acting:  # a search among them would repeat their I/O
-            fired = {*refusal.acting}
+        if refusal.acting:  # a search among them would repeat their I/O
+            fired = {*refusal.acting} - {READY}
         elif len(fired) > 1 or (fired and may_be_ready_tasks):
             self._batch = 0 if may_be_ready_tasks else 1
             return []

@@ -22,9 +22,9 @@ from rayrdma.replication.coroutines.machine import CoroutineMachine
 from rayrdma.replication.coroutines.planner import STATE_NEEDED, Planner
 from rayrdma.replication.coroutines.protocol import CallSuspended, StateNotCopyable, Tick, read_tick
 from rayrdma.replication.coroutines.scheduler import Scheduler
-from rayrdma.replication.coroutines.triage import Refusal
+from rayrdma.replication.coroutines.triage import READY, Refusal
 from rayrdma.replication.executor.auditor import SUSPECT_SEPARATOR, Host
-from rayrdma.replication.executor.commands import Actors, MethodInfo, Replaced, refusal
+from rayrdma.replication.executor.commands import HAS_EFFECT, Actors, MethodInfo, Replaced, refusal
 from rayrdma.replication.executor.follower import LOST_RESULT
 from rayrdma.replication.executor.savepoint import Saved, Savepoint
 from rayrdma.replication.executor.stand_alone import ITSELF, SavedState, StandAloneExecutor
@@ -168,10 +168,12 @@ class CoroutineExecutor(StandAloneExecutor):
 
     def _refusal_of(self, error: BaseException | None, moment: Moment) -> Refusal:
         duration_ns = self.current_time_ns() - moment.time_ns
+        if getattr(error, HAS_EFFECT, False):  # a later attempt would repeat that
+            return Refusal(str(error), duration_ns, is_fault=True, acting=self._acting or (READY,))
         if isinstance(error, StateTooLarge):
             return Refusal(str(error), duration_ns, growth_bytes=self._growth_bytes)
         is_fault = isinstance(error, UsageError) and not isinstance(error, StateNotCopyable)
-        return Refusal(str(error), duration_ns, is_fault, acting=self._acting)
+        return Refusal(str(error), duration_ns, is_fault)
 
     def savepoint(
         self, info: MethodInfo, actors: Actors, command: Call, by_state: bool, is_sampled: bool
@@ -389,18 +391,15 @@ class CoroutineExecutor(StandAloneExecutor):
         self._on_new_state()
 
     def _prepare_tick_for_logging(self, scheduler: Scheduler, moment: Moment) -> None:
-        """Make a base possible after a tick that only the leader can run, or else roll it back, to be tried later."""
+        """Make a base possible after a tick that only the leader can run. A rollback would repeat its effect."""
         assert self.planner is not None
         families = scheduler.roots()
         acting = scheduler.with_effect
         blocking = [task for blocker in self._blockers() for task in families[blocker.number]]
         if any(task in blocking for task in acting) or not acting:
             return self._force_base(moment, UNREPEATABLE_STEP, aborts_latest=True)
-        self.planner.on_effect(acting, is_rolled_back=bool(blocking))
-        if blocking:
-            self._undo_last_command()
-            raise refusal(StateNotCopyable("the timer must wait until the state can be copied"))
-        return None
+        self.planner.on_effect(acting)
+        return self._force_base(moment, STATE_NEEDED) if blocking else None
 
     def _force_base(self, moment: Moment, reason: str, aborts_latest: bool = False) -> None:
         with suppress(UsageError):

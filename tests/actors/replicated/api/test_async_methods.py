@@ -326,17 +326,18 @@ def test_only_the_leader_runs_the_effects_of_a_background_task(cluster, box):
 @pytest.mark.usefixtures("without_frames")
 def test_a_timer_with_an_effect_waits_for_a_blocker_but_not_for_ever(cluster, box, seconds):
     box.start("_wait_then_read")
+    time.sleep(1.05)  # only its first effect shows that it has any
     blocker = box.progress.remote(seconds)
     box.bump()
     time.sleep(1.2)
-    assert box.entries() == []
+    assert len(box.entries()) == 1
     if seconds is None:
         with pytest.raises(rayrdma.CallCancelled, match="only the leader can run needs the actor's state"):
             ray.get(blocker)
     else:
         assert ray.get(blocker) == 1
     time.sleep(0.1)
-    assert (len(box.entries()), box.status().tasks.failed) == (1, 0)
+    assert (len(box.entries()), box.status().tasks.failed) == (2, 0)
 
 
 def test_a_backlog_beyond_the_limit_of_suspended_calls_fails_without_being_executed(monkeypatch, caplog):

@@ -1,6 +1,7 @@
 """The leader watches every kind of call: methods, coroutines, timers, callbacks, messages and transactions."""
 
 import asyncio
+import hashlib
 import os
 import queue
 import time
@@ -235,6 +236,7 @@ def test_a_refused_timer_repeats_no_effect_and_ends_no_other_call(plan, earlier_
     assert os.fstat(file.fileno()).st_size == steps.count("write") + steps.count("both")
 
 
+@pytest.mark.versions
 @pytest.mark.parametrize("earlier_calls", [0, 5])
 def test_results_that_are_refused_together_repeat_no_effect(earlier_calls, file):
     with SimulatedCluster():
@@ -244,3 +246,58 @@ def test_results_that_are_refused_together_repeat_no_effect(earlier_calls, file)
         errors = actor.act_after_tasks(*[[file.fileno(), "keep"]] * 8)
     assert all("the global seen" in str(error) for error in errors)
     assert os.fstat(file.fileno()).st_size == 8
+
+
+class Downloader(Shop):
+    def download(self, descriptor):
+        self.act(descriptor)
+        self.records.append(bytes(1_000_000))
+
+    async def after_timer(self, descriptor):
+        await asyncio.sleep(0.1)
+        self.download(descriptor)
+
+    async def after_task(self, descriptor):
+        await pause.remote()
+        self.download(descriptor)
+
+    async def after_yielding(self, descriptor):
+        for _ in range(600):
+            await asyncio.sleep(0)
+        self.download(descriptor)
+
+    async def act_later(self, descriptor):
+        await asyncio.sleep(0.1)
+        self.act(descriptor)
+
+    async def block(self):
+        checksum = hashlib.sha256()
+        await asyncio.sleep(0.01)
+        self.records.append(0)
+        await asyncio.sleep(1)
+        return checksum.name
+
+    async def wait(self):
+        await asyncio.sleep(0.2)
+        return "done"
+
+
+@pytest.mark.parametrize("method", ["after_timer", "after_task", "after_yielding"])
+def test_a_step_that_is_rolled_back_for_its_size_repeats_no_effect(method, file):
+    with SimulatedCluster(storage=False) as cluster:
+        actor = rayrdma.replicated(state_bytes=100_000)(Downloader).remote()
+        other, call = actor.wait.remote(), getattr(actor, method).remote(file.fileno())
+        cluster.advance(8)
+        assert (os.fstat(file.fileno()).st_size, actor.count(), ray.get(other)) == (1, 0, "done")
+        with pytest.raises(Exception, match=r"the state would take.*except for its I/O"):
+            ray.get(call, timeout=1)
+
+
+def test_a_first_effect_beside_a_blocker_happens_once(file):
+    with SimulatedCluster(storage=False):
+        actor = rayrdma.replicated(Downloader).remote()
+        blocker = actor.block.remote()
+        actor.act_later(file.fileno())
+        assert os.fstat(file.fileno()).st_size == 1
+        with pytest.raises(rayrdma.CallCancelled, match="only the leader can run"):
+            ray.get(blocker)
