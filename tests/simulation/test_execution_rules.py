@@ -30,15 +30,20 @@ from rayrdma.testing import SimulatedCluster
 from rayrdma.transports.local_socket import LocalSocketClient
 from tests.actors.replicated.determinism import machines
 from tests.actors.replicated.replica import test_costly_checks
+from tests.actors.replicated.watch import test_bad_input, test_kinds_of_call
 from tests.mutation import rejecting_missing_names
+from tests.replication.state_machine import test_divergence
 from tests.simulation.actors import SOURCES
 from tests.simulation.generated import FAILURES, LARGE_PADDING_BYTES, Method, Program, check, past_its_trials
 from tests.simulation.mutants.mutant import ROOT, Mutant
 from tests.simulation.test_second_replay import (
     failover_during_move,
+    joined_read,
     read_from_follower,
     snapshot_before_verdict,
+    snapshot_of_follower,
     stored_by_follower,
+    unpicklable_state,
     wait_for_verdict,
 )
 
@@ -324,6 +329,28 @@ def outside_change(_):
         assert test_costly_checks.Table.shared == shared
 
 
+def with_file(test, *args, opened=lambda file: file):
+    """Turn a test of the hook, whose last argument is a file for its effects, into a scenario."""
+
+    def scenario(directory):
+        with (directory / "effects").open("wb") as file:
+            try:
+                test(*args, opened(file))
+            except pytest.fail.Exception as error:
+                raise AssertionError(error) from None
+
+    return scenario
+
+
+digests_each_write = test_divergence.test_each_write_to_a_tiny_state_has_a_digest_and_none_to_one_that_has_outgrown_that
+too_large = partial(with_file, test_kinds_of_call.test_a_step_that_is_rolled_back_for_its_size_repeats_no_effect)
+refused = partial(
+    with_file,
+    test_bad_input.test_an_unknown_call_that_is_refused_without_a_savepoint_runs_once,
+    opened=operator.methodcaller("fileno"),
+)
+
+
 def program(*steps, is_loud=False, seeds=1, **options):
     def scenario(directory):
         for seed in range(seeds):
@@ -356,8 +383,19 @@ SCENARIOS = {
         stored_by_follower,
         wait_for_verdict,
         failover_during_move,
+        joined_read,
+        snapshot_of_follower,
+        unpicklable_state,
     )
 } | {
+    "tiny_state": lambda _: digests_each_write(),
+    "no_room": too_large("after_timer"),
+    "no_room_after_task": too_large("after_task"),
+    "later_timer": with_file(
+        test_kinds_of_call.test_a_refused_timer_repeats_no_effect_and_ends_no_other_call, "write both", 0
+    ),
+    "refusal_before_restart": refused("share", "the global seen", None),
+    "flagged_and_unpicklable": refused("spoil", "cannot be copied", None),
     "repair": program((PID, True), "settle", "kill"),
     "audit": program(*past_its_trials(QUIET_PID), "read", "settle", "kill", **LARGE),
     "second_replay": program("settle", *past_its_trials(QUIET_PID), "read", "kill", is_loud=True, **LARGE),

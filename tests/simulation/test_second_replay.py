@@ -22,6 +22,9 @@ class Pids:
     def add(self, draws=False, ballast=b""):
         self.pids.append(simulated.os.getpid() if draws else 0)
 
+    def hold(self, is_spoilt):
+        self.held = {"pids": (pid for pid in ()) if is_spoilt else None}
+
     @rayrdma.read
     def get(self):
         return self.pids
@@ -36,6 +39,13 @@ def with_undigested_call(cluster, draws=True, padding=2 << 20, **options):
         actor.add()
     actor.add(draws)
     return actor
+
+
+def has_diverged(actor):
+    with contextlib.suppress(rayrdma.StateDiverged):
+        actor.get()
+        return False
+    return True
 
 
 def leader_of(cluster):
@@ -62,11 +72,54 @@ def read_from_follower(_):
         actor = with_undigested_call(cluster)
         cluster.advance(0.2)
         cluster._world.kernel.kill(leader_of(cluster)[0])
-        try:
-            pids = actor.get()
-        except rayrdma.StateDiverged:
-            pids = None
-        assert pids is None
+        assert has_diverged(actor)
+
+
+def joined_read(_):
+    """A replica in the caller's process has a replay of its own, before a failover and after it."""
+    with SimulatedCluster(storage=False) as cluster:
+        actor = with_undigested_call(cluster, draws=False)
+        joined = actor.join()
+        actor.add(True)
+        assert joined.get() == actor.get()
+        cluster.advance(0.2)
+        cluster._world.kernel.kill(leader_of(cluster)[0])
+        assert has_diverged(joined)
+
+
+def snapshot_of_follower(_):
+    """A follower restarts from the snapshot of the other, which then leads. A slow third one has its own replay."""
+    with SimulatedCluster(storage=False) as cluster:
+        actor = with_undigested_call(cluster, replicas=4)
+        cluster.advance(0.2)
+        kernel, (leader, _) = cluster._world.kernel, leader_of(cluster)
+        first, second, third = [each for each in cluster._replicas if each[0] is not leader]
+        snapshot = first[1].incarnation.executor.snapshot()
+        kernel.spawn(second[0], lambda: second[1].incarnation.executor.restore(snapshot), "restart")
+        cluster.advance(0.1)
+        kernel.pause(third[0])
+        kernel.pause(leader)
+
+        def resume():
+            time.sleep(3)
+            kernel.resume(third[0])
+
+        assert cluster.run(lambda: has_diverged(actor), resume)[0]
+
+
+def unpicklable_state(_):
+    """The other parts of such a state are compared."""
+    for draws in True, False:
+        with SimulatedCluster(storage=False) as cluster:
+            actor = with_undigested_call(cluster, draws=False)
+            for _ in range(5):  # so that the next call is not due
+                actor.add()
+                actor.hold(False)
+            cluster.advance(3)
+            actor.add(draws)
+            actor.hold(True)
+            cluster.kill_leader(actor)
+            assert has_diverged(actor) == draws
 
 
 def snapshot_before_verdict(_):

@@ -14,7 +14,7 @@ from rayrdma.actors.replicated.caller.refs.ray_actors import gateways_of
 from rayrdma.actors.replicated.hosting.activity import ActivityMonitor
 from rayrdma.actors.replicated.hosting.manager_jobs import ManagerJobs
 from rayrdma.actors.replicated.hosting.metrics import StatusMetrics
-from rayrdma.actors.replicated.hosting.status_collection import LARGE_STATE_BYTES, LARGE_STATE_REPLICAS
+from rayrdma.actors.replicated.spec.limits import LARGE_STATE_BYTES, LARGE_STATE_REPLICAS
 from rayrdma.actors.replicated.spec.status import NOT_PARTICIPATING, Status
 from rayrdma.steady_clock import monotonic
 

@@ -19,6 +19,7 @@ from rayrdma.actors.replicated.replica.call_settler import SETTLE_JOB
 from rayrdma.actors.replicated.replica.journaler import JOURNAL_JOB
 from rayrdma.actors.replicated.replica.status_stuck import STUCK_JOB
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
+from rayrdma.actors.replicated.spec.limits import LARGE_STATE_BYTES, LARGE_STATE_REPLICAS
 from rayrdma.actors.replicated.spec.status import (
     ALL_MEMBERS,
     MAX_LISTED_LEADERS,
@@ -34,10 +35,6 @@ from rayrdma.transports.verbs.here import RDMA_JOB
 
 STATUS_RESPONSE_TIMEOUT_S = 1.0
 """How long each of the other Ray actors, and each node's TCP port, has to respond while a status is collected."""
-LARGE_STATE_REPLICAS, LARGE_STATE_BYTES = 2, 1 << 26
-"""On a single node, only `LARGE_STATE_REPLICAS` replicas hold a state larger than `LARGE_STATE_BYTES`, to save RAM. Ray
-restarts a lost one.
-"""
 VITAL_JOBS = JOURNAL_JOB, SETTLE_JOB, STUCK_JOB
 """While one of these jobs fails, accepted work is not stored or does not continue, so the actor is not healthy."""
 

@@ -349,7 +349,12 @@ class Incarnation:
 
     def current_response(self, request: ReadCall) -> bytes | None:
         """Return the response from this replica's current state, or None if it cannot give one."""
-        return self.execute_read(request) if self.replica.state.is_readable else None
+        return self.execute_read(request) if self.may_serve_reads else None
+
+    @property
+    def may_serve_reads(self) -> bool:
+        """Whether the state is committed, and is not the result of a replay that no digest has confirmed (E9)."""
+        return self.replica.state.is_readable and not self.executor.has_unconfirmed_replay
 
     def execute_read(self, read: ReadCall) -> bytes:
         """Execute a read on this replica's current state, and return the serialized result."""

@@ -106,7 +106,7 @@ class LocalCalls:
         if supervisor.outdated or supervisor.spec.storage is not None or supervisor.spec.is_pool:
             return None
         with supervisor.lock:
-            if (incarnation := supervisor.running_incarnation()) is None or not incarnation.replica.state.is_readable:
+            if (incarnation := supervisor.running_incarnation()) is None or not incarnation.may_serve_reads:
                 return None
             try:
                 if incarnation.is_caught_up or incarnation.replica.read_now():  # neither applies a slot

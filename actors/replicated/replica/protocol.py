@@ -29,6 +29,7 @@ from rayrdma.actors.replicated.replica.machine_factory import build_machine
 from rayrdma.actors.replicated.replica.memory_connections import MemoryConnections
 from rayrdma.actors.replicated.replica.watchdog import SharedMarkers
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
+from rayrdma.actors.replicated.spec.limits import LARGE_STATE_BYTES
 from rayrdma.actors.replicated.watch.hook import ProfileHook
 from rayrdma.model.cached import cached_property
 from rayrdma.model.protocol import Protocol
@@ -183,6 +184,7 @@ class ReplicaProtocol(Protocol):
             fork=partial(fork_with_blobs, fork_call, self.blobs) if may_fork else None,
             fork_paused=fork_paused_call if may_fork else None,
             has_trying_followers=self.spec.replicas > 1,
+            has_third_replica=self._has_third_replica,
             new_blob=self.blobs.put,
             initial_state=self.spec.first,
             new_watch=ProfileHook,
@@ -225,6 +227,10 @@ class ReplicaProtocol(Protocol):
         """
         pid = self.socket.pid(client)
         return pid == 0 or (pid is not None and is_process_running(pid))
+
+    def _has_third_replica(self) -> bool:
+        is_reduced = self.segments.single_node and self.replica.state.sessions.size > LARGE_STATE_BYTES
+        return self.spec.replicas > 2 and not is_reduced
 
     def _diverged(self, difference: Difference) -> None:
         if self.replica.leader is not None:

@@ -25,6 +25,10 @@ LOCKED_BYTES_PER_STATE_BYTE = 64
 """How much locked memory a copy of the log may need over verbs, relative to the state. Each of three replicas may hold
 two snapshots with their batches, in a heap with free space, which is registered for reading and for writing.
 """
+LARGE_STATE_REPLICAS, LARGE_STATE_BYTES = 2, 1 << 26
+"""On a single node, only `LARGE_STATE_REPLICAS` replicas hold a state larger than `LARGE_STATE_BYTES`, to save RAM. Ray
+restarts a lost one.
+"""
 LOCKED_BYTES_PER_RING = 64 << 20
 """How much locked memory a copy of the log may need for its ring: 256 slots of 64 KiB, in such a heap, as it grows."""
 NEGLIGIBLE_STATE_SHARE = 1 / 64

@@ -41,7 +41,7 @@ from rayrdma.replication.executor.commands import (
 from rayrdma.replication.executor.deferred_digest import DeferredDigest
 from rayrdma.replication.executor.follower import Follower, read_report
 from rayrdma.replication.executor.follower_trials import FailedTrial, FollowerTrials
-from rayrdma.replication.executor.second_replay import SecondReplay
+from rayrdma.replication.executor.second_replay import Compared, SecondReplay
 from rayrdma.replication.executor.trial_schedule import TryingFollower
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.serde.values import dump
@@ -86,6 +86,7 @@ class Host(NamedTuple):
         fork_paused: like ``fork``, but the function starts at the first poll, and may change the state. None if this
             replica makes no trials as a follower.
         has_trying_followers: whether the actor has other replicas with a ``fork_paused``.
+        has_third_replica: returns whether several other replicas hold the state.
         initial_state: the snapshot from which every replica starts; empty if it is unknown.
         new_watch: creates what watches the commands that this replica executes first; None if nothing does.
         new_blob: turns the large parts of results, states and batches into blobs.
@@ -107,6 +108,7 @@ class Host(NamedTuple):
     fork: Callable[[Callable[[], bytes], float], BackgroundCall | None] | None = None
     fork_paused: Callable[[Callable[[], bytes], float], BackgroundCall | None] | None = None
     has_trying_followers: bool = False
+    has_third_replica: Callable[[], bool] = bool
     initial_state: bytes = b""
     new_watch: Callable[[Execution], Watch] | None = None
     new_blob: NewBlob | None = None
@@ -410,8 +412,9 @@ class Auditor(TryingFollower):
     def _digest_now(self, actor: str) -> Outcome:
         self._unaudited.pop(actor, None)
         if not (digest := self.digest_or_zero((actor,), True)):
-            self.second_replay.give_up(actor)
             self.check_copyable(actor)
+            if not (digest := self.audit_digest(actor)):
+                self.second_replay.give_up(actor)
         return Outcome(state=digest, format=DIGEST_FORMAT)
 
     def _must_postpone_digest(self, actor: str, time_ns: int) -> bool:
@@ -473,7 +476,8 @@ class Auditor(TryingFollower):
             self._has_verifier = True
             self._confirm(report.slot)
         if not self.second_replay.is_complete:  # a repair would overwrite the other replay; the follower asks again
-            self.verifier.forget_calls(self.second_replay.on_report(report.compared))
+            verdicts = {actor: each for actor, each in report.compared.items() if self._counts(actor, each)}
+            self.verifier.forget_calls(self.second_replay.on_report(verdicts))
             return ()
         audits = self._audits_for(report.failed_trials)
         for actor, difference in report.differences.items():
@@ -481,6 +485,10 @@ class Auditor(TryingFollower):
                 is_small = self.is_below((actor,), COSTLY_CHECK_BYTES)
                 audits.append(Audit(actor, STATE, _findings_of(difference, is_small)))
         return audits
+
+    def _counts(self, actor: str, verdict: Compared) -> bool:
+        # A snapshot can give two replicas the same replay. Their agreement shows nothing, so wait for a third.
+        return not (verdict.is_equal and verdict.replayer == self.replayer_of(actor) and self._host.has_third_replica())
 
     def _confirm(self, last_slot: int) -> None:
         """Stop holding back the results up to a slot."""

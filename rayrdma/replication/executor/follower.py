@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import nullcontext
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import Any
 from zlib import crc32
@@ -12,7 +12,7 @@ from zlib import crc32
 import msgspec
 
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.model.regions import ENCODE, Record
+from rayrdma.model.regions import Record
 from rayrdma.replication.consensus.entries import (
     COMPARE,
     DIGEST_RESULT,
@@ -35,10 +35,11 @@ from rayrdma.replication.executor.follower_trials import FailedTrial, FollowerTr
 from rayrdma.replication.executor.second_replay import Compared
 from rayrdma.replication.serde.array_digests import old_array_digests
 from rayrdma.replication.serde.calls import pack_exception
+from rayrdma.replication.serde.digest import digest_of_picklable_parts
 from rayrdma.replication.state_machine.execution import Execution
 from rayrdma.replication.state_machine.outcomes import first_error
 from rayrdma.replication.state_machine.step_inputs import weight_of
-from rayrdma.replication.state_machine.verifier import Difference, MethodNames, Replayed, Verifier
+from rayrdma.replication.state_machine.verifier import Difference, Replayed, Verifier
 
 MAX_FINDINGS = 256
 LOST_RESULT = pack_exception(
@@ -47,8 +48,6 @@ LOST_RESULT = pack_exception(
     )
 )
 """What a follower caches if its own result differs from one that the leader did not log."""
-HAVE_DIGESTS: MethodNames = ("have digests",)
-"""Ends an old snapshot's list of the methods whose results vary, unless its release gave their calls no digests."""
 LACKS_STATE = "the snapshot of the state that accept_state chose is missing"
 
 
@@ -130,6 +129,22 @@ class Follower(Sessions, ABC):
             return self.state_digest(actors, with_primitives)
         except Exception:
             return 0
+
+    def inspecting(self, actor: str) -> AbstractContextManager[None]:
+        """Return a context in which a hang or a crash is blamed on an actor, although none of its methods runs."""
+        return nullcontext()
+
+    def audit_digest(self, actor: str) -> int:
+        """Return the digest for an `Audit`. If the state cannot be pickled, that covers the parts that can."""
+        try:
+            return self.state_digest((actor,), True)
+        except Exception:
+            with self.inspecting(actor):
+                return digest_of_picklable_parts(self.instance_of(actor))
+
+    @abstractmethod
+    def instance_of(self, actor: str) -> Any:
+        """Return an actor's instance, or None if it is not loaded."""
 
     @abstractmethod
     def sent_digest(self, actors: Actors) -> int:
@@ -325,7 +340,7 @@ class Follower(Sessions, ABC):
             self._begin_digest(audit)
         elif stored.state:
             earlier = self.verifier.differences.get(actor)
-            is_equal = self.verifier.check_digest(actor, stored, partial(self.state_digest, (actor,), True), slot)
+            is_equal = self.verifier.check_digest(actor, stored, partial(self.audit_digest, actor), slot)
             if audit.wants == COMPARE:
                 self._give_verdict(actor, Compared(slot, is_equal), earlier)
 
@@ -334,14 +349,18 @@ class Follower(Sessions, ABC):
             if earlier is not None and not earlier.is_disputed:  # this replay is known to be the wrong one
                 return
             self.verifier.dispute(actor, self._slot)
-        self._compared[actor] = verdict
+        self._compared[actor] = msgspec.structs.replace(verdict, replayer=self.replayer_of(actor))
+
+    def replayer_of(self, actor: str) -> bytes:
+        """Return the id of the replica that has replayed an actor's first undigested command. No batch has slot 0."""
+        return self.verifier.replayers.get(actor) or self.batch_key(0)
 
     def _begin_digest(self, audit: Audit) -> None:
         actor = audit.actor_id
         self.verifier.begin_digest(actor, self._slot)
         if audit.wants == COMPARE or not self._begin_background_digest(audit, measures_size=False):
             with old_array_digests() if self.format < FORMAT_WITH_CALLS else nullcontext():
-                own = self.digest_or_zero((actor,), True)
+                own = self.audit_digest(actor)
             self._deferred_digest = DeferredDigest(own, audit, self._slot, self.verifier.differences.get(actor))
 
     def _begin_comparison(self, comparison: Comparison) -> None:
@@ -466,7 +485,7 @@ class Follower(Sessions, ABC):
         self._slot = slot
 
     def extra_state(self) -> bytes:
-        return ENCODE((self.clock_ns, self.findings, self.verifier.differences, ()))
+        return self.verifier.snapshot(self.clock_ns, self.findings, self.batch_key(0))
 
     def on_session_expired(self, session_id: int, last: int) -> None:
         self._expired_sessions.add(session_id, last, self.time)
@@ -480,11 +499,9 @@ class Follower(Sessions, ABC):
         self.unverified = {}
         self._unchecked = set()
         self._deferred_digest = self._comparison = None
-        self.clock_ns, self.findings, self.verifier.differences, varying = _decode(data) if data else (0, {}, {}, [])
-        self.verifier.exempt = set() if HAVE_DIGESTS in varying else {*varying}
+        self.clock_ns, self.findings = self.verifier.restore(data)
         if self.trials is not None:  # the snapshot may have skipped the states that were logged with these findings
             self.trials.forget(self.findings.__contains__)
 
 
 read_report: Callable[[bytes], Report] = msgspec.msgpack.Decoder(Report).decode
-_decode = msgspec.msgpack.Decoder(tuple[int, dict[str, str], dict[str, Difference], list[MethodNames]]).decode

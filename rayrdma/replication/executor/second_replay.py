@@ -20,10 +20,11 @@ FOLLOWER_TIMEOUT_NS = 5_000_000_000
 
 
 class Compared(Record, frozen=True):
-    """Whether a follower's state has matched the digest that the audit in ``slot`` has taken."""
+    """Whether a follower's state has matched the digest of the audit in ``slot``, and whose replay that state is."""
 
     slot: int
     is_equal: bool
+    replayer: bytes = b""
 
 
 class SecondReplay:
@@ -63,7 +64,7 @@ class SecondReplay:
         self._logged[actor] = slot
 
     def give_up(self, actor: str) -> None:
-        """Record that an actor has no digest, because its state cannot be pickled."""
+        """Record that an actor has no digest, because its code must not run."""
         self._logged.pop(actor, None)
 
     def on_report(self, verdicts: Mapping[str, Compared]) -> list[str]:

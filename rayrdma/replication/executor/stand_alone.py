@@ -168,7 +168,7 @@ class StandAloneExecutor(Executor):
 
     @property
     def has_unconfirmed_replay(self) -> bool:
-        return bool(self.verifier.undigested() and self.is_user_actor(""))
+        return not self.verifier.is_confirmed and bool(self.is_user_actor(""))
 
     def state_digest(self, actors: Actors, with_primitives: bool) -> int:
         self.machine.forget_calls()

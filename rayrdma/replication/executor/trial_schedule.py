@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext
 from functools import cache, partial
 from typing import Any
 
@@ -36,10 +35,6 @@ class TryingFollower(Follower):
         self._last_with_set: str | None = None  # the actor in which the latest search has found a set
 
     @abstractmethod
-    def instance_of(self, actor: str) -> Any:
-        """Return an actor's instance, or None if it is not loaded."""
-
-    @abstractmethod
     def is_below(self, actors: Actors, max_bytes: int) -> bool:
         """Return whether the states of some actors together are smaller than ``max_bytes``.
 
@@ -57,10 +52,6 @@ class TryingFollower(Follower):
     @abstractmethod
     def copy_for_trial(self, info: MethodInfo, actor: str, command: Call) -> Callable[[StateDigester], bool]:
         """Pickle an actor before a command. Return the function that tries it afterwards, as `Savepoint` does."""
-
-    def inspecting(self, actor: str) -> AbstractContextManager[None]:
-        """Return a context in which a hang or a crash is blamed on an actor, although none of its methods runs."""
-        return nullcontext()
 
     def _replay_sample(self, call: tuple[MethodInfo, Actors], sample: Sample | None, command: Call) -> bytes:
         info, actors = call

@@ -94,7 +94,7 @@ class Replay:
         """Return the digest of each of the user's actors that has replayed calls since it last matched one."""
         sessions = self._sessions
         actors = filter(sessions.is_user_actor, sessions.verifier.undigested())
-        digests = {actor: sessions.digest_or_zero((actor,), True) for actor in actors}
+        digests = {actor: sessions.audit_digest(actor) for actor in actors}
         return {actor: digest for actor, digest in digests.items() if digest}
 
     def compare(self, digests: Mapping[str, int]) -> None:

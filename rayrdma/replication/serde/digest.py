@@ -103,6 +103,18 @@ def digest(
     return result
 
 
+def digest_of_picklable_parts(value: Any) -> int:
+    """Return a digest in which each part that cannot be pickled counts only with the name of its class."""
+
+    def open_part(part: Any) -> tuple[str, Any]:
+        try:
+            return decompose_part(part)
+        except Exception:
+            return "unpicklable", [type(part).__name__]
+
+    return digest(value, open_part, opens_plain_parts=False)
+
+
 def _pause() -> None:
     """Do nothing. On entering any Python function, the interpreter switches threads and raises pending exceptions."""
 

@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple, TypeAlias
 
+import msgspec
 from msgspec.structs import replace
 
-from rayrdma.model.regions import Record
+from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.consensus.entries import Outcome
 from rayrdma.replication.state_machine.outcomes import (
     StateDigester,
@@ -24,6 +25,8 @@ from rayrdma.version import DIGEST_FORMAT
 
 MethodNames: TypeAlias = tuple[str, ...]
 """The methods that one command calls, such as ``("Ledger.add",)``. A transaction has several."""
+HAVE_DIGESTS: MethodNames = ("have digests",)
+"""Ends an old snapshot's list of the methods whose results vary, unless its release gave their calls no digests."""
 
 
 class Difference(Record, frozen=True):
@@ -45,6 +48,23 @@ class Difference(Record, frozen=True):
     varying: tuple[MethodNames, ...] = ()
     culprits: tuple[MethodNames, ...] = ()
     is_disputed: bool = False
+
+
+class _Stored(msgspec.Struct, array_like=True):
+    """What a snapshot has besides the sessions and the state machine.
+
+    Attributes:
+        undigested: by actor id, the commands that no digest has covered, and the id of the replica that replayed them.
+    """
+
+    clock_ns: int
+    findings: dict[str, str]
+    differences: dict[str, Difference]
+    varying: list[MethodNames]
+    undigested: dict[str, tuple[tuple[MethodNames, ...], bytes]] = {}
+
+
+_decode = msgspec.msgpack.Decoder(_Stored).decode
 
 
 class Replayed(NamedTuple):
@@ -70,11 +90,14 @@ class Verifier:
         differences: the actors whose state may differ from the leader's, by actor id.
         exempt: the methods whose results vary, if release b1d32aa9 has listed them in a snapshot. It gave their calls
             no digests, so their results are not compared.
+        replayers: for each actor whose latest undigested commands begin in a snapshot, the replica that replayed those.
+            Replicas that share a replay cannot confirm each other (E9).
     """
 
     def __init__(self) -> None:
         self.differences: dict[str, Difference] = {}
         self.exempt: set[MethodNames] = set()
+        self.replayers: dict[str, bytes] = {}
         # The commands that each actor has replayed since it last matched a digest. A value is the slot of the audit
         # whose digest, which is still being computed, covers all of those calls.
         self._undigested: dict[str, dict[MethodNames, int | None]] = {}
@@ -84,6 +107,9 @@ class Verifier:
 
         A transaction can carry a difference from one actor to the others, so they all get each other's suspects.
         """
+        for actor in actors if self.replayers else ():
+            if actor not in self._undigested:  # a digest has confirmed the snapshot
+                self.replayers.pop(actor, None)
         if len(actors) > 1:
             suspects = [each for actor in actors for each in self._suspects(actor)]
             self._undigested |= {actor: dict.fromkeys(suspects) for actor in actors}
@@ -172,6 +198,7 @@ class Verifier:
         calls = self._undigested.pop(actor, {})
         if later := {names: at for names, at in calls.items() if at is None or at > slot}:
             self._undigested[actor] = later
+            self.replayers.pop(actor, None)
 
     @property
     def is_confirmed(self) -> bool:
@@ -181,6 +208,21 @@ class Verifier:
     def undigested(self) -> dict[str, tuple[MethodNames, ...]]:
         """Return the commands that each actor without a known difference has replayed since it matched a digest."""
         return {actor: (*calls,) for actor, calls in self._undigested.items() if actor not in self.differences}
+
+    def snapshot(self, clock_ns: int, findings: dict[str, str], own_id: bytes) -> bytes:
+        """Serialize this record for a snapshot, together with the executor's clock and findings."""
+        undigested = {actor: (calls, self.replayers.get(actor, own_id)) for actor, calls in self.undigested().items()}
+        fields = clock_ns, findings, self.differences, ()
+        return ENCODE((*fields, undigested) if undigested else fields)
+
+    def restore(self, data: bytes) -> tuple[int, dict[str, str]]:
+        """Load the result of `snapshot`, and return its clock and findings."""
+        stored = _decode(data) if data else _Stored(0, {}, {}, [])
+        self.differences = stored.differences
+        self.exempt = set() if HAVE_DIGESTS in stored.varying else {*stored.varying}
+        self._undigested = {actor: dict.fromkeys(calls) for actor, (calls, _) in stored.undigested.items()}
+        self.replayers = {actor: replayer for actor, (_, replayer) in stored.undigested.items()}
+        return stored.clock_ns, stored.findings
 
     def forget_calls(self, actors: Iterable[str]) -> None:
         """Stop counting the commands that some actors have replayed so far as suspects."""
