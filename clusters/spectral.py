@@ -106,10 +106,11 @@ def _lanczos(topology: Topology) -> tuple[float, float]:
     while len(diagonal) < LANCZOS_STEPS and norm > ROUNDING_MARGIN:
         q /= norm
         image = degrees * q - adjacency @ q - (off_diagonal[-1] if off_diagonal else 0.0) * before
-        diagonal.append(float(q @ image))
+        # These sums avoid BLAS, whose threads wait for each other in every call if the host is busy.
+        diagonal.append(float((q * image).sum()))
         image -= diagonal[-1] * q
         image -= image.mean()
-        norm = np.linalg.norm(image)
+        norm = np.sqrt((image * image).sum())
         off_diagonal.append(float(norm))
         before, q = q, image
     values = eigvalsh_tridiagonal(np.array(diagonal), np.array(off_diagonal[:-1]))
