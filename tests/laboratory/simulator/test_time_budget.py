@@ -4,9 +4,11 @@ from contextlib import contextmanager
 from itertools import count
 from types import SimpleNamespace
 
-from rayrdma.laboratory.simulator.explore import hunt, search
+from rayrdma.laboratory.simulator.explore import case, hunt, search
+from rayrdma.laboratory.simulator.explore.draw import MAX_RUN_EVENTS, Shape, draw
 from rayrdma.laboratory.studies.exploration.exploration import explore
 from rayrdma.protocols import Paxos
+from rayrdma.protocols.pbft import PBFT
 
 
 def test_a_slow_setup_takes_nothing_from_the_budget_and_is_rarely_repeated(monkeypatch):
@@ -21,6 +23,7 @@ def test_a_slow_setup_takes_nothing_from_the_budget_and_is_rarely_repeated(monke
     monkeypatch.setattr(hunt, "shared_state_of", lambda protocol: SimpleNamespace(guard=slow_guard))
     for module in hunt, search:
         monkeypatch.setattr(module, "time", clock)
+    monkeypatch.setattr(case, "time", SimpleNamespace(monotonic=lambda: 0))
     tally = search.Search(Paxos, jobs=1).run(search.Budget(seconds=2))
     assert 30 <= tally.schedules <= 34
     assert len(setups) == 2
@@ -31,3 +34,45 @@ def test_a_search_that_runs_out_of_time_at_once_has_no_verdict():
     assert found.exit_code == 2
     assert found.untested[0] == "the time ran out after 1 of at least 20 schedules; raise --budget"
     assert explore(Paxos, "5", jobs=1).exit_code == 0
+
+
+def let_each_event_take(seconds, monkeypatch):
+    """Replace the clock with one that advances only with the events of runs, and return it."""
+    clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
+
+    def advance():
+        clock.now += seconds
+        return clock.now
+
+    monkeypatch.setattr(case, "time", SimpleNamespace(monotonic=advance))
+    for module in hunt, search:
+        monkeypatch.setattr(module, "time", clock)
+    return clock
+
+
+def test_a_run_that_outlasts_the_budget_is_abandoned(monkeypatch):
+    clock = let_each_event_take(1 / 64, monkeypatch)
+    found = explore(PBFT, "1s", processes=31, jobs=1)
+    assert found.untested[0] == "the time ran out after 0 of at least 20 schedules; raise --budget"
+    before_the_budget = 2 * MAX_RUN_EVENTS / 64
+    assert clock.now < before_the_budget + 1 + hunt.GRACE_S + 0.5
+
+
+def test_a_run_that_may_be_endless_is_reported_when_the_time_runs_out(monkeypatch):
+    class Restless(Paxos):
+        async def propose(self, value):
+            while True:
+                await self.process.sleep(1)
+
+    let_each_event_take(1 / 64, monkeypatch)
+    shape = Shape(3, 0, events=50)
+    tally = hunt.hunt(Restless, [1], "random", [], shape, max_seconds=1, seeks_endless=True)
+    assert tally.endless is not None
+    assert 50 < tally.endless[1] < 50 * hunt.ENDLESS_FACTOR
+
+
+def test_only_the_start_of_a_large_trace_is_encoded(monkeypatch):
+    course = draw(Paxos, 0, "swarm").run()
+    whole = course.lines()
+    monkeypatch.setattr(case, "MAX_COMPARED_BYTES", len(whole[0]))
+    assert course.lines() == [*whole[:2], f"the end after {len(course.numbers)} events".encode()]

@@ -6,6 +6,8 @@ that names a leader to each process. It may be wrong until it *stabilises*.
 
 from __future__ import annotations
 
+import math
+import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
@@ -47,6 +49,8 @@ MIN_SHORT_RUN_EVENTS = 200
 
 An earlier decision often comes from a fast path, and the events after it still have to exercise the invariants.
 """
+MAX_COMPARED_BYTES = 16 << 20
+"""How much of two traces the determinism check compares. Encoding a long Byzantine history takes gigabytes."""
 PROTOCOL_ERROR_CHECK = "protocol"
 """The check name under which a `ProtocolError` or an oversized value is reported. Either one ends the run."""
 
@@ -66,7 +70,31 @@ class TraceAwareChooser:
     trace: Sequence[Event] = ()
 
 
-class _ShortRunStepper(Stepper):
+class OutOfTime(Exception):
+    """A run has reached its deadline, after the given number of events."""
+
+    def __init__(self, events: int) -> None:
+        self.events = events
+
+
+class _TimedStepper(Stepper):
+    """A stepper that raises `OutOfTime` after the `time.monotonic` deadline ``until``."""
+
+    until = math.inf
+
+    @property
+    def event_limit(self) -> int:
+        """The maximum number of events. It is read before each event, so this is where the clock is checked."""
+        if time.monotonic() > self.until:
+            raise OutOfTime(len(self.numbers))
+        return self._max_events
+
+    @event_limit.setter
+    def event_limit(self, events: int) -> None:
+        self._max_events = events
+
+
+class _ShortRunStepper(_TimedStepper):
     """A stepper that stops as soon as the last correct process decides.
 
     It keeps running if the decision is for a later slot of a log, if a process is only settled, or if the protocol has
@@ -97,7 +125,12 @@ class Case:
     events: int = MAX_CASE_EVENTS
 
     def run(
-        self, choose: Chooser = choose_first, by: Schedule | None = None, trace: bool = True, short: bool = False
+        self,
+        choose: Chooser = choose_first,
+        by: Schedule | None = None,
+        trace: bool = True,
+        short: bool = False,
+        until: float = math.inf,
     ) -> CaseResult:
         """Run the case, check the run, and return the result.
 
@@ -106,9 +139,13 @@ class Case:
             by: the schedule that sets when events are due. None means that every delay is 1.
             trace: whether to record a trace.
             short: whether the run may stop as soon as every correct process has decided.
+            until: the deadline, as a `time.monotonic` value.
+        Raises:
+            OutOfTime: the deadline has passed. The run has not been checked.
         """
         schedule = by or ScriptedOmega(self.leaderships, self.stabilises)
-        stepper = create_kernel(_ShortRunStepper if short else Stepper, self.scenario, schedule, trace=trace)
+        stepper = create_kernel(_ShortRunStepper if short else _TimedStepper, self.scenario, schedule, trace=trace)
+        stepper.until = until
         if isinstance(choose, TraceAwareChooser):
             choose.trace = stepper.trace if stepper.trace is not None else ()
         observation, goals, misfit, failure = None, set[str](), None, None
@@ -222,6 +259,13 @@ class CaseResult:
         return bool(observation.decisions) or not (observation.protocol.decides and must_terminate(observation))
 
     def lines(self) -> list[bytes]:
-        """Return the trace and the violations as lines, for comparing two runs that should be identical."""
+        """Return the start of the trace, and the violations, for comparing two runs that should be identical."""
         trace = self.observation.trace if self.observation is not None else None
-        return [*encode_trace(list(trace or ())).splitlines(), *(str(violation).encode() for violation in self.wrong)]
+        lines, size = [], 0
+        for event in trace or ():
+            lines.append(encode_trace([event]).rstrip())
+            size += len(lines[-1])
+            if size > MAX_COMPARED_BYTES:
+                lines.append(f"the end after {len(self.numbers)} events".encode())
+                break
+        return [*lines, *(str(violation).encode() for violation in self.wrong)]

@@ -158,8 +158,8 @@ class Draw:
     kinds: tuple[str, ...] = ()
     has_partition: bool = False
 
-    def run(self, short: bool = False) -> CaseResult:
-        return self.case.run(self.choose, self.by, short=short)
+    def run(self, short: bool = False, until: float = math.inf) -> CaseResult:
+        return self.case.run(self.choose, self.by, short=short, until=until)
 
     def struck_kinds(self, course: CaseResult, known: Container[str]) -> Iterator[str]:
         """Yield the kinds of faults that affected this draw's run, except ``known`` ones, and the behaviours."""

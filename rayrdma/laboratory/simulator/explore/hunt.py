@@ -5,10 +5,12 @@ Each seed determines one simulated run: its system size, its faults and the orde
 
 from __future__ import annotations
 
+import math
 import time
 from collections import Counter
-from collections.abc import Container, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 
 from rayrdma.laboratory.checks.observation import Violation
 from rayrdma.laboratory.inputs.event_limit import EVENT_LIMIT
@@ -18,7 +20,7 @@ from rayrdma.laboratory.simulator.watchdog import Watchdog
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.shared_state import shared_state_of
 
-from .case import Case, CaseResult, requires_termination
+from .case import Case, CaseResult, OutOfTime, requires_termination
 from .draw import EXPLORED_FAULT_KINDS, Draw, Shape, draw
 
 SEEDS_PER_DETERMINISM_CHECK = 100
@@ -27,6 +29,8 @@ SEEDS_PER_LINGERING_RUN = 100
 """One seed in this many gets a longer run if its round still lingers. Heartbeats would make that slow for all."""
 ENDLESS_FACTOR = 20
 """A run counts as endless if it does not finish within this multiple of its limit."""
+GRACE_S = 2.0
+"""How long the run in flight may continue when the budget is spent. That suffices for any run of a small system."""
 FULL_RUNS_PER_CYCLE, FULL_RUN_CYCLE_SEEDS = 5, 50
 """Of every `FULL_RUN_CYCLE_SEEDS` seeds of a Byzantine-tolerant protocol, the first `FULL_RUNS_PER_CYCLE` run to the
 end. The rest stop at the last decision, which saves time.
@@ -65,7 +69,7 @@ class Tally:
         events: the total number of events in all runs.
         ended: the number of runs that finished, because no event was pending or no correct process had work left.
         completed: the number of those in which no process was blocked.
-        endless: the seed of a run that had to end and did not finish even with a much higher limit, and that limit.
+        endless: the seed of a run that had to end and did not finish even with a much higher limit, and its events.
         goals: the number of runs that met each coverage goal.
         findings: the failing runs by seed. None means that the event choices alone did not reproduce the failure.
         untold: the violations of the seeds whose finding is None.
@@ -116,6 +120,7 @@ def hunt(
     *,
     until: float = float("inf"),
     seconds: float = float("inf"),
+    max_seconds: float = float("inf"),
     enough: int = 1,
     only: Container[str] | None = None,
     events: int | None = None,
@@ -124,8 +129,9 @@ def hunt(
     """Run and check each seed, and return the tally.
 
     Args:
-        until: the deadline, as a `time.monotonic` value.
-        seconds: the time limit, counted from the first run.
+        until: the `time.monotonic` value after which no run starts.
+        seconds: the same limit, counted from the first run.
+        max_seconds: what is left of the whole budget. A run that outlasts it by `GRACE_S` is abandoned and not counted.
         enough: the number of findings at which to stop.
         only: the names of the checks whose violations count as findings. None means all checks.
         events: the maximum number of events in a run. None keeps the limit that `draw` sets.
@@ -137,29 +143,29 @@ def hunt(
         NotGivingWay: a protocol step never yielded.
     """
     tally, called = Tally(), time.monotonic()
-    ends_at_decisions = protocol.byzantine and protocol.decides and not protocol.recovers
     with shared_state_of(protocol).guard(), Watchdog():  # one of each for all runs is cheaper than one for each run
         began = time.monotonic()
         until = min(until, began + seconds)
+        cutoff = began + max_seconds + GRACE_S
         for seed in seeds:
-            drawn = draw(protocol, seed, strategy, kinds, shape, events)
-            short = ends_at_decisions and seed % FULL_RUN_CYCLE_SEEDS >= FULL_RUNS_PER_CYCLE
-            course = drawn.run(short)
-            # Confirm with a full run: a check may have failed only because the short run stopped early.
-            if short and course.wrong:
-                drawn = draw(protocol, seed, strategy, kinds, shape, events)
-                course = drawn.run()
-            if course.wrong or seed % SEEDS_PER_DETERMINISM_CHECK == 0:
-                # Choosers are stateful, so the second run needs a fresh draw.
-                again = draw(protocol, seed, strategy, kinds, shape, events).run()
-                check_deterministic(protocol, seed, course.lines(), again.lines())
+            # Choosers are stateful, so each run of a seed needs a fresh draw.
+            redraw = partial(draw, protocol, seed, strategy, kinds, shape, events)
+            try:
+                drawn, course = _run_seed(protocol, seed, redraw, cutoff)
+            except OutOfTime:
+                break
             must_end = requires_termination(protocol) or not drawn.case.scenario.faults
             may_be_endless = seeks_endless and must_end and not (course.ended or tally.endless)
             lingers = course.lingers and events is None and tally.schedules % SEEDS_PER_LINGERING_RUN == 0
             if (may_be_endless or lingers) and not (course.wrong or course.misfit):
-                drawn = draw(protocol, seed, strategy, kinds, shape, events)
+                drawn = redraw()
                 drawn = replace(drawn, case=replace(drawn.case, events=_longer_limit(drawn.case.events)))
-                course = drawn.run()
+                try:
+                    course = drawn.run(until=cutoff)
+                except OutOfTime as late:
+                    if may_be_endless:  # or a livelock could pass by using up the budget
+                        tally.endless = seed, max(late.events, len(course.numbers))
+                    break
                 if may_be_endless and not (course.ended or course.wrong):
                     tally.endless = seed, drawn.case.events
             if course.failure is not None and only is None:
@@ -184,6 +190,27 @@ def hunt(
                 break
         tally.seconds, tally.setup_seconds = time.monotonic() - began, began - called
     return tally
+
+
+def _run_seed(protocol: type[Protocol], seed: int, redraw: Callable[[], Draw], until: float) -> tuple[Draw, CaseResult]:
+    """Run a seed, and repeat it if it has failed or is due for the determinism check.
+
+    Raises:
+        OutOfTime: the deadline has passed, and no violation was seen.
+    """
+    ends_at_decisions = protocol.byzantine and protocol.decides and not protocol.recovers
+    short = ends_at_decisions and seed % FULL_RUN_CYCLE_SEEDS >= FULL_RUNS_PER_CYCLE
+    drawn = redraw()
+    course = drawn.run(short, until)
+    if course.wrong:  # the clock must not hide a violation
+        until = math.inf
+    # Confirm with a full run: a check may have failed only because the short run stopped early.
+    if short and course.wrong:
+        drawn = redraw()
+        course = drawn.run()
+    if course.wrong or seed % SEEDS_PER_DETERMINISM_CHECK == 0:
+        check_deterministic(protocol, seed, course.lines(), redraw().run(until=until).lines())
+    return drawn, course
 
 
 def _longer_limit(events: int) -> int:

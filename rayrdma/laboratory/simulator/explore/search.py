@@ -164,7 +164,7 @@ class Search:
         endless = None
         share: _Share | None = _Share(seeds, seconds)
         while share:
-            tally = self._hunt(share.seeds, share.chunk_seconds, endless is None)
+            tally = self._hunt(share, endless is None)
             endless = endless or tally.endless
             yield tally
             share = share.after(tally)
@@ -181,7 +181,7 @@ class Search:
         endless = None
 
         def begin(share: _Share) -> Future[Tally]:
-            return workers.begin(_chunk, self.protocol, settings, share.seeds, share.chunk_seconds, endless is None)
+            return workers.begin(_chunk, self.protocol, settings, share, endless is None)
 
         worker_run = workers.begin(_first_seed_lines_in_worker, self.protocol, settings)
         shares = [_Share(seeds[job :: workers.count], seconds) for job in range(workers.count)]
@@ -197,17 +197,23 @@ class Search:
                     in_flight[begin(rest)] = rest
 
     def first_seed_lines(self) -> TraceLines:
-        """Run the first seed, and return its lines for the determinism check."""
-        return draw(self.protocol, self.seed, self.strategy, self.kinds, self.shape).run().lines()
+        """Run the first seed, and return its lines for the determinism check.
 
-    def _hunt(self, seeds: range, seconds: float, seeks_endless: bool) -> Tally:
+        That happens several times before the budget starts, so a large system gets only the events of a usual one.
+        """
+        usual = shapes_of(self.protocol)[-1]
+        events = usual.event_limit(self.protocol, usual)
+        return draw(self.protocol, self.seed, self.strategy, self.kinds, self.shape, events).run().lines()
+
+    def _hunt(self, share: _Share, seeks_endless: bool) -> Tally:
         return hunt(
             self.protocol,
-            seeds,
+            share.seeds,
             self.strategy,
             self.kinds,
             self.shape,
-            seconds=seconds,
+            seconds=share.chunk_seconds,
+            max_seconds=share.seconds,
             enough=self.enough,
             seeks_endless=seeks_endless,
         )
@@ -254,6 +260,7 @@ class Search:
                     self.kinds,
                     shape,
                     until=until,
+                    max_seconds=until - time.monotonic(),
                     only={finding.wrong[0].check},
                     events=max_events,
                 )
@@ -277,11 +284,9 @@ def _reading_size(finding: Finding) -> tuple[int, ...]:
     return (finding.events, scenario.n, scenario.memories, *size(finding))
 
 
-def _chunk(
-    protocol: type[Protocol], settings: dict[str, Any], seeds: range, seconds: float, seeks_endless: bool
-) -> Tally:
-    """Search ``seeds`` for up to ``seconds``, and return the tally. Runs in a worker process."""
-    return Search(protocol, **settings)._hunt(seeds, seconds, seeks_endless)
+def _chunk(protocol: type[Protocol], settings: dict[str, Any], share: _Share, seeks_endless: bool) -> Tally:
+    """Search the next chunk of a share, and return the tally. Runs in a worker process."""
+    return Search(protocol, **settings)._hunt(share, seeks_endless)
 
 
 def _first_seed_lines_in_worker(protocol: type[Protocol], settings: dict[str, Any]) -> TraceLines:
