@@ -114,6 +114,8 @@ def all_within_two(topology: Topology) -> bool:
     """
     if topology.degree_max == topology.n - 1:
         return True
+    if 1 + topology.degree_min * topology.degree_max < topology.n:  # some process cannot reach that many in two steps
+        return False
     return _distance_two_graph_fits(topology) and int(np.diff(within_two(topology)[0]).min()) == topology.n
 
 

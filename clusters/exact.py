@@ -40,12 +40,12 @@ TOLERANCE = 1e-6
 
 
 def largest_blocking_set(
-    topology: Topology, seconds: float, nodes: int | None = None, cancelled: threading.Event | None = None
+    topology: Topology, seconds: float | None, nodes: int | None = None, cancelled: threading.Event | None = None
 ) -> tuple[Processes, int]:
     """Find the largest set of survivors that represents at most n/2 processes.
 
     Args:
-        seconds: the solver's time limit.
+        seconds: the solver's time limit, or None.
         nodes: the solver's limit on search tree nodes. Unlike a time limit, it gives the same result on every host.
         cancelled: an event with which another thread stops the solver.
     Returns:
@@ -65,7 +65,7 @@ def largest_blocking_set(
 
 
 def largest_cut(
-    topology: Topology, seconds: float, nodes: int | None = None, cancelled: threading.Event | None = None
+    topology: Topology, seconds: float | None, nodes: int | None = None, cancelled: threading.Event | None = None
 ) -> tuple[Processes, int]:
     """Find the largest side of an SM-cut: a set that shares no reachable memory with an equally large set.
 

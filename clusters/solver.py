@@ -17,9 +17,12 @@ from typing import Any, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
-from .isolation import WorkerCrashed, call_isolated
+from .isolation import TimedOut, WorkerCrashed, call_isolated
 
 Numbers = npt.NDArray[np.float64]
+
+OVERRUN_TIMEOUT_S = 5.0
+"""How long after its time limit the solver is killed. It does not check the clock in all of its phases."""
 
 
 class Program(NamedTuple):
@@ -32,18 +35,22 @@ class Program(NamedTuple):
 
 
 def maximise(
-    program: Program, seconds: float, nodes: int | None = None, cancelled: threading.Event | None = None
+    program: Program, seconds: float | None, nodes: int | None = None, cancelled: threading.Event | None = None
 ) -> tuple[Numbers, float]:
     """Solve a program within a time limit and a limit on search tree nodes. Warn if the solver crashes on it.
 
     Returns:
         The best solution found (zeros if there is none), and an upper bound on the objective (infinite if unknown).
     """
-    deadline = time.monotonic() + seconds
+    unsolved = np.zeros(len(program.objective)), math.inf
+    deadline = math.inf if seconds is None else time.monotonic() + seconds
     for detect_symmetry in (True, False):
-        attempt = partial(_solve, program, deadline - time.monotonic(), nodes, detect_symmetry)
+        left_s = max(0.0, deadline - time.monotonic())
+        attempt = partial(_solve, program, left_s, nodes, detect_symmetry)
         try:
-            return call_isolated(attempt, cancelled)
+            return call_isolated(attempt, cancelled, left_s + OVERRUN_TIMEOUT_S)
+        except TimedOut:
+            return unsolved
         except WorkerCrashed as error:
             cause = str(error)
     warnings.warn(
@@ -51,14 +58,14 @@ def maximise(
         "check the free memory, or upgrade scipy",
         stacklevel=1,
     )
-    return np.zeros(len(program.objective)), math.inf
+    return unsolved
 
 
 def _solve(program: Program, seconds: float, nodes: int | None, detect_symmetry: bool) -> tuple[Numbers, float]:
     from scipy.optimize import Bounds, LinearConstraint, milp
 
     # scipy does not know mip_detect_symmetry, and passes it on to HiGHS.
-    options = {"time_limit": max(0.0, seconds), "mip_rel_gap": 0.0, "mip_detect_symmetry": detect_symmetry}
+    options = {"time_limit": seconds, "mip_rel_gap": 0.0, "mip_detect_symmetry": detect_symmetry}
     if nodes is not None:
         options["node_limit"] = nodes
     result = milp(

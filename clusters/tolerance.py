@@ -27,6 +27,8 @@ from __future__ import annotations
 
 import math
 import threading
+import time
+import warnings
 from collections.abc import Callable
 from fractions import Fraction
 from functools import partial
@@ -42,12 +44,15 @@ from .topology import Topology
 
 EXACT, CERTIFIED, ATTACK = "exact", "certified", "attack"
 
-MAX_SOLVER_ENTRIES = 20_000
-"""The largest graph that goes to the solver, as processes plus twice the edges. Above it, eigenvalues bound better."""
+MAX_SOLVER_PROCESSES = 64
+"""The largest graph that goes to the solver without a time limit. A larger one needs a limit that gives it a chance."""
+SOLVER_SECONDS_PER_ENTRY = 0.003
+"""The least time that is worth giving to a larger graph, for each process and each direction of an edge.
+
+With less, the solver proves nothing that eigenvalues do not.
+"""
 MAX_SOLVER_NODES = 2_000
 """The solver's limit on search tree nodes when results must not depend on host speed: about ten seconds for n = 64."""
-NO_TIME_LIMIT_S = 1e6
-"""A time limit, in seconds, that is long enough never to apply."""
 
 
 class Bound(msgspec.Struct, frozen=True):
@@ -193,7 +198,7 @@ def hbo_tolerance(topology: Topology, *, seed: int = 0) -> Bound:
 
     The result does not depend on the host's speed. It takes a few seconds for n = 64.
     """
-    return _hbo(topology, spectrum(topology), NO_TIME_LIMIT_S, MAX_SOLVER_NODES, seed)[0]
+    return _hbo(topology, spectrum(topology), None, MAX_SOLVER_NODES, seed)[0]
 
 
 def partition_bound(topology: Topology, *, seed: int = 0) -> CutBound:
@@ -201,7 +206,31 @@ def partition_bound(topology: Topology, *, seed: int = 0) -> CutBound:
 
     The result does not depend on the host's speed. It takes a few seconds for n = 64.
     """
-    return _partition(topology, spectrum(topology), NO_TIME_LIMIT_S, MAX_SOLVER_NODES, seed)[0]
+    return _partition(topology, spectrum(topology), None, MAX_SOLVER_NODES, seed)[0]
+
+
+def resilience(topology: Topology, seconds: float) -> int:
+    """Return a proved number of crashes that cannot produce an SM-cut, for a protocol that waits for n - f responses.
+
+    Args:
+        seconds: the solver's time limit on a graph above `MAX_SOLVER_PROCESSES`. If it expires, this function warns.
+    """
+    if topology.n <= MAX_SOLVER_PROCESSES:
+        return partition_bound(topology).value
+    # A protocol needs no witness, so there is no search for an attack, which would ignore the time limit.
+    max_side = _max_cut_side(topology, spectrum(topology))
+    if max_side and _solvable(topology, seconds):
+        deadline = time.monotonic() + seconds
+        _, at_most = exact.largest_cut(topology, seconds, MAX_SOLVER_NODES)
+        if time.monotonic() < deadline:
+            max_side = min(max_side, at_most)
+        else:  # Its partial result is discarded, because that would give the same seed another run each time.
+            warnings.warn(
+                f"the solver has not finished with {topology.name} in {seconds:g} s, so the protocol relies on "
+                f"{topology.n - max_side - 1:,} tolerated crashes; a longer timeout may prove more",
+                stacklevel=1,
+            )
+    return topology.n - max_side - 1
 
 
 def paper_formula(n: int, h: Fraction) -> int:
@@ -217,7 +246,7 @@ def slide_formula(n: int, h: Fraction) -> int:
 def _hbo(
     topology: Topology,
     eigen: Spectrum,
-    seconds: float,
+    seconds: float | None,
     nodes: int | None,
     seed: int,
     cancelled: threading.Event | None = None,
@@ -237,13 +266,13 @@ def _hbo(
 def _partition(
     topology: Topology,
     eigen: Spectrum,
-    seconds: float,
+    seconds: float | None,
     nodes: int | None,
     seed: int,
     cancelled: threading.Event | None = None,
 ) -> tuple[CutBound, CutBound | None]:
     n = topology.n
-    upper_bound = 0 if attack.all_within_two(topology) else min(eigen.largest_cut, _trivial_size_bound(topology))
+    upper_bound = _max_cut_side(topology, eigen)
     cut = _cut(topology, attack.cut_side(topology, most=upper_bound, seed=seed))
     if _smaller_side(cut) < upper_bound and _solvable(topology, seconds):
         side, at_most = exact.largest_cut(topology, seconds, nodes, cancelled)
@@ -290,6 +319,11 @@ def _cut(topology: Topology, side: npt.NDArray[np.int64]) -> Cut:
     return Cut(*(np.flatnonzero(part).tolist() for part in (s, t, reached & ~s, ~reached & ~t)))
 
 
+def _max_cut_side(topology: Topology, eigen: Spectrum) -> int:
+    """Return the upper bound on the smaller side of an SM-cut that is known without the solver."""
+    return 0 if attack.all_within_two(topology) else min(eigen.largest_cut, _trivial_size_bound(topology))
+
+
 def _trivial_size_bound(topology: Topology) -> int:
     """Return a trivial upper bound on the size of a blocking set, or of the smaller side of a cut.
 
@@ -302,8 +336,11 @@ def _smaller_side(cut: Cut) -> int:
     return min(len(cut.s), len(cut.t))
 
 
-def _solvable(topology: Topology, seconds: float) -> bool:
-    return seconds > 0 and len(topology.indices) + topology.n <= MAX_SOLVER_ENTRIES
+def _solvable(topology: Topology, seconds: float | None) -> bool:
+    """Return whether a graph goes to the solver, given its time limit, or None for no limit."""
+    if topology.n <= MAX_SOLVER_PROCESSES:
+        return seconds != 0
+    return seconds is not None and seconds >= SOLVER_SECONDS_PER_ENTRY * (len(topology.indices) + topology.n)
 
 
 def _run_in_threads(*functions: Callable[[threading.Event], Any]) -> list[Any]:

@@ -11,13 +11,13 @@ from typing import Annotated
 
 import typer
 
-from rayrdma.cli.output import print_command_result, progress_reporter, refuse_unused, warn
+from rayrdma.cli.output import print_command_result, progress_reporter, refuse_unused, warn, warnings_as_lines
 from rayrdma.clusters.placement import MAX_DEFAULT_ACTORS
 from rayrdma.laboratory import experiment
 from rayrdma.laboratory.experiment import Experiment, RunConfig, ScalingConfig
 from rayrdma.laboratory.faults.listing import list_faults
 from rayrdma.laboratory.faults.plan import parse_crash_sets, parse_partitions, parse_pauses
-from rayrdma.laboratory.inputs.reference import parse_byzantine
+from rayrdma.laboratory.inputs.reference import parse_byzantine, resolve
 from rayrdma.laboratory.inputs.scenario import check_choice, check_size
 from rayrdma.laboratory.results.finding import record_finding
 from rayrdma.laboratory.results.recording import ResultNotWritten
@@ -96,7 +96,12 @@ def run(
     schedule: Annotated[
         str, typer.Option(help="The simulator's schedule: constant, jitter or adversary.")
     ] = "constant",
-    timeout: Annotated[float, typer.Option(help="Seconds after which a round on Ray ends without a verdict.")] = 30.0,
+    timeout: Annotated[
+        float,
+        typer.Option(
+            help="Seconds after which a round on Ray ends without a verdict. A large graph's solver gets half."
+        ),
+    ] = 30.0,
     register_bytes: Annotated[int | None, typer.Option(help="Size of each register, in bytes.")] = None,
     processes_per_actor: Annotated[
         int | None, typer.Option(help="Number of processes that share one Ray actor.")
@@ -129,10 +134,11 @@ def run(
 ) -> int:
     """Run a protocol and verify the run with the protocol's checks."""
     defaults = RunConfig()
+    needs_solver = (topology, file) != (None, None) and resolve(protocol).needs_resilience
     ray_options = {
         "--address": address,
         "--transport": transport != defaults.transport,
-        "--timeout": timeout != defaults.timeout,
+        "--timeout": timeout != defaults.timeout and not needs_solver,
     }
     refuse_unused(engine, ray_options, {"--schedule": schedule != defaults.schedule})
     check_size(processes or 0, memories or 0)  # before a graph of that size is built
@@ -153,6 +159,9 @@ def run(
             *parse_byzantine(_with_numbers(byzantine, names)),
         ],
     )
+    if needs_solver and graph is not None:
+        with warnings_as_lines():  # the solver warns if it runs out of time, and the run reuses its result
+            experiment.resilience_of(graph, timeout)
     is_large = engine == "ray" and (processes or (graph.n if graph is not None else 0)) > MAX_DEFAULT_ACTORS
     with _verdict_first(as_json), progress_reporter(lines=is_large and not as_json) as report:
         result = planned.run(lambda done, rounds: report("running rounds", done, rounds), activity=report)

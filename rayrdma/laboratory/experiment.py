@@ -51,7 +51,7 @@ MAX_COMPLETE_PROCESSES = 5000
 """The limit for the default graph, in which all processes are neighbours."""
 MAX_REPLAY_HASH_SEEDS = 3
 """A run is checked with the first hash seed. The others only show whether a replay that differs depends on the seed."""
-_RESILIENCE: WeakKeyDictionary[Topology, int] = WeakKeyDictionary()
+_RESILIENCE: WeakKeyDictionary[Topology, dict[float, int]] = WeakKeyDictionary()
 """The partition bound of each graph that has been used. The solver takes seconds, and a sweep runs a graph often."""
 
 
@@ -98,7 +98,8 @@ class RunConfig:
         schedule: the simulator's schedule: ``constant`` (the common case), ``jitter`` or ``adversary``.
         seed: the seed for all random choices.
         rounds: the number of consecutive protocol instances to run on the same processes and memories.
-        timeout: the seconds after which a round on Ray ends without a verdict.
+        timeout: the seconds after which a round on Ray ends without a verdict. In both engines, the solver gets half as
+            many to prove the tolerance of a large graph, if the protocol needs that.
         register_bytes: the size of each register. If None, use the protocol's own size.
         storage: the directory in which to create the run folder. If None, nothing is written.
         trace: whether to draw the last round as diagram.html in the run folder. The simulator always records a
@@ -190,7 +191,7 @@ class Experiment:
             memories = n if protocol.needs_graph else 3 * protocol.sets if protocol.needs_memories else 0
         graph = None
         if protocol.needs_graph:
-            graph = _complete_graph(n) if topology is None else _graph(protocol, topology)
+            graph = _complete_graph(n) if topology is None else _graph(protocol, topology, self.config.timeout)
         place = partial(Placement.of, len(inputs), memories, graph=graph is not None)
         per_actor = self.scaling.processes_per_actor
         single_node = place(1, per_actor)
@@ -399,14 +400,19 @@ def _complete_graph(n: int) -> Graph:
     return complete(n)
 
 
-def _graph(protocol: type[Protocol], topology: Topology) -> Graph:
-    if not protocol.needs_resilience:
-        return topology.graph()
-    from rayrdma.clusters.tolerance import partition_bound  # imported late: loads the solver
+def _graph(protocol: type[Protocol], topology: Topology, timeout: float) -> Graph:
+    return topology.graph(resilience_of(topology, timeout) if protocol.needs_resilience else None)
 
-    if topology not in _RESILIENCE:
-        _RESILIENCE[topology] = partition_bound(topology).value
-    return topology.graph(_RESILIENCE[topology])
+
+def resilience_of(topology: Topology, timeout: float) -> int:
+    """Return the crashes that a run with this timeout can rely on a graph to tolerate."""
+    from rayrdma.clusters.tolerance import resilience  # imported late: loads the solver
+
+    known = _RESILIENCE.setdefault(topology, {})
+    if timeout not in known:
+        # A sweep's timeout covers a whole point, so the run itself keeps the other half.
+        known[timeout] = resilience(topology, timeout / 2)
+    return known[timeout]
 
 
 def replay(file: Path | str, storage: Path | str | None = None) -> Result:

@@ -58,7 +58,7 @@ def test_a_worker_is_shared_until_it_crashes_or_idles(monkeypatch: pytest.Monkey
 def test_a_crash_leaves_the_known_bounds(bound: Callable[[Topology], Any], monkeypatch: pytest.MonkeyPatch) -> None:
     graph = make_topology("random-regular", processes=24, degree=3)
     known = analyse(graph, seconds=0)
-    monkeypatch.setattr(solver, "call_isolated", lambda _, cancelled: call_isolated(SEGFAULT, cancelled))
+    monkeypatch.setattr(solver, "call_isolated", lambda _, *limits: call_isolated(SEGFAULT, *limits))
     with pytest.warns(UserWarning, match=r"solver failed \(its process ended: Segmentation fault\), so the bounds"):
         found = bound(graph)
     assert found.kind == CERTIFIED
@@ -66,12 +66,19 @@ def test_a_crash_leaves_the_known_bounds(bound: Callable[[Topology], Any], monke
 
 
 def test_a_crash_is_followed_by_an_attempt_without_symmetry(monkeypatch: pytest.MonkeyPatch) -> None:
-    def crash_in_detection(attempt: partial[Any], cancelled: None) -> Any:
+    def crash_in_detection(attempt: partial[Any], *limits: Any) -> Any:
         return call_isolated(SEGFAULT if attempt.args[-1] else attempt)
 
     monkeypatch.setattr(solver, "call_isolated", crash_in_detection)
     found = hbo_tolerance(make_topology("random-regular", processes=16, degree=3))
     assert found.kind == EXACT
+
+
+def test_a_solver_that_overruns_its_time_is_killed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(solver, "OVERRUN_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(solver, "call_isolated", lambda _, *limits: call_isolated(signal.pause, *limits))
+    blocking, at_most = largest_blocking_set(make_topology("ring", processes=10), 0.05)
+    assert (len(blocking), at_most) == (0, 5)
 
 
 @pytest.mark.slow

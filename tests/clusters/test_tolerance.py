@@ -2,6 +2,7 @@ from __future__ import annotations
 
 from fractions import Fraction
 from functools import cache
+from types import SimpleNamespace
 
 import msgspec
 import numpy as np
@@ -9,7 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rayrdma.clusters import tolerance
+from rayrdma import Experiment, RunConfig, ScalingConfig
+from rayrdma.clusters import exact, tolerance
 from rayrdma.clusters.tolerance import (
     ATTACK,
     CERTIFIED,
@@ -19,6 +21,7 @@ from rayrdma.clusters.tolerance import (
     hbo_tolerance,
     paper_formula,
     partition_bound,
+    resilience,
     slide_formula,
 )
 from rayrdma.clusters.topology import Topology, make_topology
@@ -203,6 +206,29 @@ def test_a_partition_bound_that_is_too_hard_is_a_certificate_and_the_same_again(
     assert bound == partition_bound(topology)
     assert (bound.kind, bound.witness) == (CERTIFIED, None)
     assert 23 < bound.value <= 36  # between message passing and a cut that was found
+
+
+@pytest.mark.live
+def test_a_large_graph_that_the_solver_finishes_has_its_exact_resilience() -> None:
+    assert resilience(make_topology("ring", processes=66), 60) == 34
+
+
+def test_a_large_graph_goes_to_the_solver_only_with_enough_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    limits = []
+    monkeypatch.setattr(exact, "largest_cut", lambda graph, seconds, *_: limits.append(seconds) or (NONE, 100))
+    scaling = ScalingConfig(topology=make_topology("ring", processes=300))
+    graphs = [
+        Experiment("mm-paxos-optimal", scaling=scaling, run=RunConfig(timeout=timeout)).scenario().graph
+        for timeout in (2, 60, 60)
+    ]
+    assert ([graph.resilience for graph in graphs], limits) == ([150, 199, 199], [30])
+
+
+def test_a_solver_that_runs_out_of_time_leaves_a_bound_that_can_be_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(exact, "largest_cut", lambda *_: (NONE, 10))
+    monkeypatch.setattr(tolerance, "time", SimpleNamespace(monotonic=iter([0, 5]).__next__))
+    with pytest.warns(UserWarning, match="in 5 s, so the protocol relies on 50 tolerated crashes; a longer timeout"):
+        assert resilience(make_topology("ring", processes=100), 5) == 50
 
 
 @pytest.mark.slow

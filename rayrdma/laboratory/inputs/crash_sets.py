@@ -8,14 +8,12 @@ import numpy as np
 
 from rayrdma.clusters.attack import Processes, attack
 from rayrdma.clusters.spectral import spectrum
-from rayrdma.clusters.tolerance import hbo_tolerance
+from rayrdma.clusters.tolerance import MAX_SOLVER_PROCESSES, hbo_tolerance
 from rayrdma.clusters.topology import Topology
 from rayrdma.laboratory.faults.plan import Byzantine, Crash, CrashSet, Fault
 from rayrdma.laboratory.simulator.batch import kernels
 from rayrdma.model.errors import UsageError
 
-MAX_SOLVER_PROCESSES = 64
-"""The largest graph, in processes, whose tolerance the solver finds in seconds. Larger ones use eigenvalue bounds."""
 SEED_LIMIT = 2**63
 """The exclusive upper limit for seeds, which the kernels mix as 64-bit integers."""
 
@@ -53,12 +51,12 @@ def worst_survivors(topology: Topology, fraction: float | None, seed: int) -> Pr
     return attack(topology, count, seed=seed)
 
 
-def certified_survivors(topology: Topology, max_solved: int = MAX_SOLVER_PROCESSES) -> int:
+def certified_survivors(topology: Topology) -> int:
     """Return a number k such that any k survivors, with their neighbours, are a majority.
 
-    Up to ``max_solved`` processes, the solver looks for the smallest such k. Otherwise eigenvalues give one.
+    Up to `MAX_SOLVER_PROCESSES`, the solver looks for the smallest such k. Otherwise eigenvalues give one.
     """
-    if topology.n <= max_solved:
+    if topology.n <= MAX_SOLVER_PROCESSES:
         return topology.n - hbo_tolerance(topology).value
     return min(topology.n // 2, spectrum(topology).largest_blocking) + 1
 

@@ -42,6 +42,8 @@ from .table import locked_folder
 from .topologies import list_families
 
 _EXIT_CODES = {VIOLATED: 1, LOST: EnvironmentProblem.exit_code, ERROR: ProtocolError.exit_code, TIMEOUT: 2, UNKNOWN: 2}
+MIN_BOUND_TIMEOUT_S = 60.0
+"""The least time limit for a graph's bound, which on a small graph takes far longer than a point."""
 _Bounds = dict[BoundKey, int | None]
 """The proven bounds of each graph, by its topology, its size, and whether the bound is the Byzantine one."""
 
@@ -211,7 +213,8 @@ class Sweep:
         examples = {key(point): point for point in pending if point.topology != NO_GRAPH}
         unknown = [point for graph, point in examples.items() if graph not in bounds]
         countdown = Countdown(progress if unknown else None, "proving the graphs' bounds", 0, len(unknown))
-        for point, result in run_all(pool, unknown, lambda point: partial(prove_bound, self._grid.job(point))):
+        timeout = max(self._grid.settings.timeout, MIN_BOUND_TIMEOUT_S)
+        for point, result in run_all(pool, unknown, lambda each: partial(prove_bound, self._grid.job(each)), timeout):
             try:
                 bounds[key(point)] = result()
             except Exception as error:  # the runs need no bound, and may still succeed

@@ -11,9 +11,8 @@ import msgspec
 
 from rayrdma.clusters.capacity import NotEnoughMemory
 from rayrdma.clusters.isolation import TimedOut
-from rayrdma.clusters.tolerance import partition_bound
 from rayrdma.laboratory.costs import Costs
-from rayrdma.laboratory.experiment import Experiment, RunConfig, ScalingConfig, record_run
+from rayrdma.laboratory.experiment import Experiment, RunConfig, ScalingConfig, record_run, resilience_of
 from rayrdma.laboratory.faults.listing import list_briefly
 from rayrdma.laboratory.faults.plan import CrashSet
 from rayrdma.laboratory.inputs.crash_sets import certified_survivors, crash_count
@@ -33,8 +32,6 @@ from .grid import ARRAY, SIMULATED, Job
 from .rows import ERROR, INVALID, LOST, TIMEOUT, Row
 from .topologies import build_graph
 
-MAX_EXACT_PROCESSES = 40
-"""The largest graph, in processes, whose exact tolerance the solver computes. That takes a few seconds."""
 DELAYS_PER_BEN_OR_ROUND = 6
 """In the array engine, each of a round's two phases is a swap and a message, for all processes together."""
 MAX_REHEARSED_EVENTS = 100_000
@@ -59,8 +56,8 @@ def prove_bound(job: Job) -> int | None:
     try:
         graph = build_graph(job.family, _checked_size(job))
         if job.protocol.has_graph_tolerance:
-            return byzantine_tolerance(graph.n, partition_bound(graph).value)
-        return graph.n - certified_survivors(graph, MAX_EXACT_PROCESSES)
+            return byzantine_tolerance(graph.n, resilience_of(graph, job.settings.timeout))
+        return graph.n - certified_survivors(graph)
     except UsageError:  # the point's own row gives the reason
         return None
 

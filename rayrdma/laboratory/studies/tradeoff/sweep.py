@@ -28,6 +28,7 @@ from rayrdma.clusters.capacity import processors
 from rayrdma.clusters.exact import largest_blocking_set
 from rayrdma.clusters.nic import NicCache
 from rayrdma.clusters.spectral import spectrum
+from rayrdma.clusters.tolerance import MAX_SOLVER_PROCESSES
 from rayrdma.clusters.topology import Topology, make_topology
 from rayrdma.installed import versions
 from rayrdma.laboratory.experiment import Experiment
@@ -35,7 +36,6 @@ from rayrdma.laboratory.results.folder import RunFolder
 from rayrdma.laboratory.results.plots import encode
 from rayrdma.laboratory.simulator.batch.shard import ASYNCHRONOUS, COMMON, SYNCHRONOUS
 from rayrdma.laboratory.studies.scale.run import ScaleConfig, run_scale
-from rayrdma.laboratory.studies.sweep.measure import MAX_EXACT_PROCESSES
 from rayrdma.laboratory.studies.sweep.pools import Countdown, Progress, local_pool, run_all
 from rayrdma.laboratory.studies.sweep.table import FolderInUse, Table, locked_folder
 from rayrdma.model.errors import UsageError
@@ -279,10 +279,11 @@ def _find_bounds(topology: Topology | None, n: int, degree: int, seed: int) -> K
     if topology is None or degree + 1 > n // 2:  # any single survivor and its neighbours are already a majority
         return KnownBounds(n - 1, EXACT, FORMULA, None, range(1), ())
     blocking = blocking_set(topology, seed=seed)
-    if n <= MAX_EXACT_PROCESSES:
+    if n <= MAX_SOLVER_PROCESSES:
         found_by = "integer program"
         solved, max_blocking = largest_blocking_set(topology, SOLVER_TIMEOUT_S)
         blocking = max(blocking, solved, key=len)
+        max_blocking = min(max_blocking, spectrum(topology).largest_blocking)  # in case the time has run out
     else:
         found_by = "eigenvalues"
         max_blocking = min(spectrum(topology).largest_blocking, n // 2)
