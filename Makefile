@@ -22,7 +22,7 @@ compare compare-servers: export PATH := $(PATH):$(CURDIR)/$(VENV)/servers/bin
 
 .DEFAULT_GOAL := help
 .PHONY: help setup demo test test-released test-features test-all test-tools test-simulated test-live \
-	check verbs test-verbs test-cluster test-versions test-browser kills soak bench compare compare-servers docs lock clean
+	check verbs test-verbs test-cluster test-versions test-browser kills soak bench compare compare-servers compare-lab docs lock clean
 # tests/suites/definitions.py says which tests each suite has.
 SUITES := $(BIN)/python -m tests.suites
 # Runs a command, and ends the processes that it leaves behind.
@@ -104,6 +104,9 @@ bench: $(STAMP) ## measure decisions, transports and the simulator on this machi
 compare: $(STAMP) $(if $(PAGE),compare-servers) ## benchmark replicated actors against plain actors, PySyncObj and DBOS (added to .venv), Redis, etcd and Temporal; PAGE=1 rewrites the docs' page
 	@$(BIN)/python -m pip install --quiet $(ISOLATION) -e '.[compare]'
 	$(if $(PAGE),$(BIN)/python -m benchmarks.page,$(BIN)/rayrdma compare)
+
+compare-lab: $(STAMP) ## benchmark the simulator against SimPy, and live runs against plain actors and asyncio; PAGE=1 writes the docs' tables
+	$(BIN)/python -m benchmarks.laboratory $(if $(PAGE),--page)
 
 compare-servers: $(STAMP)
 	@for server in redis-server etcd temporal; do command -v $$server >/dev/null || \

@@ -1,1 +1,1 @@
-"""The scripts that measure the figures of docs/benchmarks.md. They use helpers from tests/, and are not shipped."""
+"""The scripts that measure the figures of the manual. They use helpers from tests/, and are not shipped."""

@@ -4,7 +4,8 @@ import os
 import subprocess
 import sys
 import time
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
 
 import ray
 
@@ -32,6 +33,20 @@ def seconds_of(function, *args):
     began = time.perf_counter()
     function(*args)
     return time.perf_counter() - began
+
+
+def cpu_seconds():
+    """Return the CPU time of this process and of each descendant, by pid. It includes their finished forks."""
+    children, ticks = {}, {}
+    for path in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):  # the process has just ended
+            fields = (path / "stat").read_text().rpartition(")")[2].split()
+            children.setdefault(int(fields[1]), []).append(int(path.name))
+            ticks[int(path.name)] = sum(map(int, fields[11:15]))  # utime, stime, cutime and cstime
+    family = [os.getpid()]
+    for pid in family:
+        family += children.get(pid, ())
+    return {pid: ticks[pid] / os.sysconf("SC_CLK_TCK") for pid in family}
 
 
 def time_call(method, *args):

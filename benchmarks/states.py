@@ -36,7 +36,7 @@ import ray
 
 import rayrdma
 from benchmarks import tables
-from benchmarks.harness import CORES, running_replicas, seconds_of, stock_ray, take_for, time_call
+from benchmarks.harness import CORES, cpu_seconds, running_replicas, seconds_of, stock_ray, take_for, time_call
 from benchmarks.state_classes import PAGE_RECORDS, AsyncJobs, JobModels, Jobs
 from rayrdma.laboratory.bench.calls import DURABLE_DIRECTORY
 
@@ -135,20 +135,6 @@ class Result(NamedTuple):
     longest_ms: float
     cpu_ms: float
     memory_mb: float
-
-
-def cpu_seconds():
-    """Return the CPU time of this process and of each descendant, by pid. It includes their finished forks."""
-    children, ticks = {}, {}
-    for path in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError):  # the process has just ended
-            fields = (path / "stat").read_text().rpartition(")")[2].split()
-            children.setdefault(int(fields[1]), []).append(int(path.name))
-            ticks[int(path.name)] = sum(map(int, fields[11:15]))  # utime, stime, cutime and cstime
-    family = [os.getpid()]
-    for pid in family:
-        family += children.get(pid, ())
-    return {pid: ticks[pid] / os.sysconf("SC_CLK_TCK") for pid in family}
 
 
 def log_directories():

@@ -75,6 +75,7 @@ COMMANDS = {
     "soak": ["-m pytest", "--times 100"],
     "bench": ["bin/rayrdma bench"],
     "compare": [f"-m pip install --quiet {ISOLATION} -e '.[compare]'", "bin/rayrdma compare"],
+    "compare-lab": ["-m benchmarks.laboratory \n"],
     "docs": ["-m sphinx -q -W --keep-going -b html docs docs/_build"],
     "lock": ["--generate-hashes"],
     "clean": ["rm -rf .venv"],
@@ -96,6 +97,7 @@ def test_each_command_runs_what_it_says(target: str):
         ("test-verbs ALL=1", "-m tests.suites verbs-all"),
         ("test-versions PAIRS=2.55.1/3.12", "-m tests.versions 2.55.1/3.12"),
         ("compare PAGE=1", "-m benchmarks.page"),
+        ("compare-lab PAGE=1", "-m benchmarks.laboratory --page"),
     ],
 )
 def test_a_flag_changes_the_command(arguments: str, command: str):
