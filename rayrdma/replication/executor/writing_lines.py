@@ -50,7 +50,7 @@ _CONTAINERS = MutableMapping, MutableSequence, MutableSet
 _CHANGING_METHODS = CHANGING_NAMES | {"difference_update", "intersection_update", "symmetric_difference_update"}
 _CHANGING_FUNCTIONS = frozenset({"heapify", "heappop", "heappush", "heapreplace", "insort", "shuffle"})
 _STORING_FUNCTIONS = frozenset({"setattr", "delattr", "next"})
-_LOOKUP_METHODS = frozenset({"__getitem__", "format_map"})
+_LOOKUP_METHODS = "__getitem__", "format_map"
 
 
 class _Stopped(BaseException):
@@ -190,7 +190,7 @@ def find_writing_lines(instance: Any, method: str) -> WritingLines | None:
             lines[key] = [*{*known, *writes}]
             helpers.add(code.co_name)
     every_step = (step for each in steps.values() for step in each)
-    looks_up = any(step.opname == "BINARY_SUBSCR" or step.argrepr in _LOOKUP_METHODS for step in every_step)
+    looks_up = any(step.opname == "BINARY_SUBSCR" or step.argval in _LOOKUP_METHODS for step in every_step)
     return WritingLines(lines, [code for code, *_ in reachable]) if lines or looks_up else None
 
 
@@ -257,8 +257,8 @@ def _follow(steps: list[Step], start: int) -> tuple[Path, int, bool | None]:
             return path, index, True
         elif above == 1 and name == "BINARY_OP" and "=" in step.argrepr:  # ``rows += more`` changes a list in place
             return path, index, False
-        elif (above := above + step.effect) <= 0 or "JUMP" in name:
-            break
+        elif (above := above + step.effect) <= 0 or "JUMP" in name or name == "SWAP":
+            break  # in ``counts[key] += 1``, a swap moves the key to where the container would be
     return path, min(index, len(steps) - 1), None
 
 

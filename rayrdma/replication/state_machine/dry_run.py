@@ -55,9 +55,9 @@ def dry_run_read(machine: CopyableMachine, method: str, arguments: bytes) -> byt
     except UsageError:  # the state cannot be copied; commands report that error, so let the read proceed
         return b""
     name = type(machine.value).__name__
-    original = dict(named_parts(name, machine.value))
-    changed = (
-        part for part, value in named_parts(name, scratch.value) if digest(value) != digest(original.get(part, ...))
-    )
+    after = [*named_parts(name, scratch.value)]
+    scratch.restore(snapshot)  # the instance itself may have a cache that its copies lack
+    original = dict(named_parts(name, scratch.value))
+    changed = (part for part, value in after if digest(value) != digest(original.get(part, ...)))
     message = f"{name}.{method} is read-only but changes {next(changed, name)}; remove @rayrdma.read from it"
     return pack((pack_exception(UsageError(message)),))

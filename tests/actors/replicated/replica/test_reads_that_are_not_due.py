@@ -179,6 +179,8 @@ class Shop:
     def summary(self, key):
         groups = defaultdict(list)
         groups[key].append(number({}, key))
+        counts = defaultdict(int)
+        counts[self.generator] += 1
         tags = sorted(self.tags)
         tags.reverse()
         return float(np.mean(self.sums)), len(groups)
@@ -237,6 +239,28 @@ def test_a_change_is_refused_in_a_class_that_is_shipped_by_value(pool):
             counter.get(False)
         with pytest.raises(rayrdma.UsageError, match="get is read-only but changes"):
             counter.get(True)
+
+
+class Caching(Table):
+    def __init__(self):
+        self.cache = {}
+        super().__init__()
+
+    def __getstate__(self):
+        return vars(self) | {"cache": {}}
+
+    @rayrdma.read
+    def cached(self, key):
+        self.cache[key] = key
+
+
+def test_a_cache_that_is_not_stored_is_neither_checked_nor_blamed(monkeypatch):
+    tried, sessions = spy_on_dry_runs(monkeypatch), LedActor(Caching).sessions
+    for key in range(31):
+        unpack(sessions.read("cached", pack((key,))))
+    assert len(tried) == 5 + 1
+    with pytest.raises(rayrdma.UsageError, match=r"changes Caching\.seen"):
+        unpack(sessions.read("remember", pack(("x",))))
 
 
 def test_a_miss_outside_a_read_restores_defaultdict():
