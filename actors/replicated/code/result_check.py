@@ -16,7 +16,6 @@ from rayrdma.model.errors import UsageError
 from rayrdma.replication.blobs.pickles import without_buffers
 from rayrdma.replication.coroutines.named_calls import fingerprints
 from rayrdma.replication.serde.calls import MISSING_CODE_ERRORS, Raised, may_import, with_names
-from rayrdma.replication.serde.payloads import mentions
 from rayrdma.replication.serde.values import load
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 
@@ -36,17 +35,15 @@ def check_results(machine: ActorMachine, use_new: Callable[[], object], use_old:
             )
     if any(_lost_definitions(read_code(present))):  # otherwise save the search of the whole state
         _check_kept_results(machine, use_new, use_old)
-    _check_unnamed_members(machine, read_code(present), use_new, use_old)
+    _check_unnamed_members(machine, use_new, use_old)
 
 
-def _check_unnamed_members(
-    machine: ActorMachine, old: ClassCode, use_new: Callable[[], object], use_old: Callable[[], object]
-) -> None:
+def _check_unnamed_members(machine: ActorMachine, use_new: Callable[[], object], use_old: Callable[[], object]) -> None:
     """Raise UsageError if a result that has only numbers and positions, as in 0.5.0, would get another meaning."""
     scheduler = getattr(machine, "scheduler", None)
     calls = {} if scheduler is None else scheduler.table.named.calls
-    edited = [name.encode() for name in _edited_classes(old)] if calls else []
-    results = {key: call.result for key, call in calls.items() if any(mentions(call.result, each) for each in edited)}
+    # An unedited class may change too, as with a constant that it uses.
+    results = {key: call.result for key, call in calls.items() if may_import(call.result)}
     if not results:
         return
     use_old()
@@ -59,16 +56,6 @@ def _check_unnamed_members(
             f"nothing was upgraded, because an earlier rayrdma has stored the result of the call {key!r} without the "
             "names of its members and fields; add new ones only at the end, or drop that result with forget_calls"
         )
-
-
-def _edited_classes(code: ClassCode) -> Iterator[str]:
-    for module, source in code.modules.items():
-        if (finder := finder_of(module)) is not None and (text := finder.shipped_sources[module][0]) != source.text:
-            new = {name: ast.dump(each) for name, each in definitions_in(text)}
-            old = definitions_in(source.text)
-            yield from (
-                name for name, each in old if isinstance(each, ast.ClassDef) and ast.dump(each) != new.get(name)
-            )
 
 
 def _meaning(answer: bytes) -> int | None:

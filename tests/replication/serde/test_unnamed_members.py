@@ -17,6 +17,9 @@ class Orders:
     async def ship(self):
         return Status.SHIPPED
 """
+WITHOUT_CLASS_STATEMENT = SOURCE.replace(
+    "class Status(enum.Enum):\n    {} = range({})", 'Status = enum.Enum("Status", "{}")'
+)
 
 
 @pytest.fixture
@@ -32,7 +35,9 @@ def release(tmp_path, monkeypatch):
     sys.modules.pop("statuses", None)
 
 
-def test_a_retained_result_gets_its_names_from_the_actors_code(release, monkeypatch):
+@pytest.mark.parametrize("source", [SOURCE, WITHOUT_CLASS_STATEMENT], ids=["class", "call"])
+def test_a_retained_result_gets_its_names_from_the_actors_code(release, monkeypatch, source):
+    monkeypatch.setitem(globals(), "SOURCE", source)
     with SimulatedCluster() as cluster:
         with monkeypatch.context() as earlier:
             earlier.setattr(enum_members, "_is_users", lambda _: False)
