@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import ast
+import os
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache
@@ -121,7 +123,7 @@ def stale_relative_path(sources: Mapping[str, Source]) -> str:
     """Return a relative path by which a release would open another file than its own here, or an empty string."""
     for module, (text, file, *_) in sorted(sources.items()):
         root = Path(import_root(module, file))
-        for path in _relative_paths(text):
+        for path in _with_named_files(root, _relative_paths(text), _path_parts(text)):
             with suppress(OSError, ValueError):  # a string need not be a valid path
                 are_two = Path(path).is_file() and (root / path).is_file() and not (root / path).samefile(path)
                 if are_two and file_checksum(root / path) != file_checksum(Path(path)):
@@ -129,12 +131,28 @@ def stale_relative_path(sources: Mapping[str, Source]) -> str:
     return ""
 
 
+def _with_named_files(root: Path, paths: list[str], names: frozenset[str]) -> Iterator[str]:
+    """Yield some paths, and the files below them that ``names`` has, if only by their suffix or a pattern for that."""
+    for path in paths:
+        yield path
+        if path.strip("./") and not os.path.isabs(path) and os.path.isdir(root / path):
+            # A word such as "data" may only happen to be a directory's name, so not all of its files count.
+            patterns = (f"*{name.lstrip('*')}" for name in names if re.fullmatch(r"\*?\.(?!py$)\w+", name))
+            matches = (each for pattern in patterns for each in (root / path).glob(pattern))
+            for file in sorted({*_named_files(root / path, names), *matches}):
+                yield str(file.relative_to(root))
+
+
 def _relative_paths(text: str) -> list[str]:
     """Return the literals that a module may use as paths without joining them to a directory."""
     nodes = [*ast.walk(ast.parse(text))]
     if any(word in text for word in LOCATORS):  # only the first argument of a call is certain to come first
         calls = (each for each in nodes if isinstance(each, ast.Call) and each.args)
-        nodes = [each.args[0] for each in calls if getattr(each.func, "attr", "") not in _JOINING_METHODS]
+        firsts = [each.args[0] for each in calls if getattr(each.func, "attr", "") not in _JOINING_METHODS]
+        names = {each.id for each in firsts if isinstance(each, ast.Name)}
+        assignments = (each for each in nodes if isinstance(each, ast.Assign))
+        firsts += (each.value for each in assignments if getattr(each.targets[0], "id", "") in names)
+        nodes = [each.values[0] if isinstance(each, ast.JoinedStr) and each.values else each for each in firsts]
     values = (each.value for each in nodes if isinstance(each, ast.Constant))
     return sorted({each for each in values if isinstance(each, str) and not each.endswith(".py")})
 

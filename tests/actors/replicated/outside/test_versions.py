@@ -14,6 +14,7 @@ import rayrdma
 from rayrdma.actors.replicated.api import upgrade
 from rayrdma.actors.replicated.code import masked_files
 from rayrdma.actors.replicated.code.bundle import NO_CODE, bundle_class
+from rayrdma.actors.replicated.code.data_files import stale_relative_path
 from rayrdma.actors.replicated.directory.recovery import restore_all
 from rayrdma.actors.replicated.hosting import creation
 from rayrdma.actors.replicated.replica.missing_environment import find_missing
@@ -306,6 +307,27 @@ def test_an_upgrade_is_refused_if_a_relative_path_leads_to_the_older_file(tmp_pa
             with pytest.raises(UsageError, match=r"relative path 'rates\.txt' would still lead"):
                 rates.upgrade(load(2))
     unload()
+
+
+@pytest.mark.parametrize(
+    ("source", "is_stale"),
+    [
+        ('open(os.path.join("data", "rates.txt"))', True),
+        ('Path("data") / "rates.txt"', True),
+        ('open(f"data/{name}.txt")', True),
+        ('Path("data").glob("*.txt")', True),
+        ('import importlib; RATES = "data/rates.txt"; open(RATES)', True),
+        ('Path(__file__).parent / "data" / "rates.txt"', False),
+        ('response["data"], "", ".", "/"', False),
+    ],
+)
+def test_a_relative_path_is_found_if_it_is_joined_from_parts(tmp_path, monkeypatch, source, is_stale):
+    for release in "old", "new":
+        (tmp_path / release / "data").mkdir(parents=True)
+        (tmp_path / release / "data/rates.txt").write_text(release)
+    monkeypatch.chdir(tmp_path / "old")
+    sources = {"bazaar": (source, str(tmp_path / "new/bazaar.py"), None)}
+    assert stale_relative_path(sources) == ("data/rates.txt" if is_stale else "")
 
 
 @pytest.mark.parametrize(
