@@ -26,6 +26,7 @@ from rayrdma.replication.state_machine.step_inputs import InputCursor
 
 _CALLERS = CallerRule(PER_PROCESS_WORK)
 _LOOKUP_MODULES = "os", "collections.abc", "_collections_abc", "posixpath", "getpass"
+_ENVIRONMENT_NAMES = frozenset({"environ", "environb", "getenv", "getenvb", "expanduser", "expandvars", "getuser"})
 READ_VARIABLES: set[str] = per_process(set)
 """The environment variables that the user's code has looked up by name in this process."""
 
@@ -46,8 +47,10 @@ def _may_use_variable(frame: FrameType, context: MethodContext) -> bool:
     execution = context.execution
     if execution.is_replay:  # it compares only what the leader has logged
         return bool(context.moment.inputs)
-    module = str(frame.f_globals.get("__name__"))
-    return _is_users(frame, context) or not (execution.watch is None or execution.watch.is_known(module))
+    # Code that names no way to the variables has got them from its caller, as a template or a ``ChainMap`` does.
+    if _is_users(frame, context) or _ENVIRONMENT_NAMES.isdisjoint(frame.f_code.co_names):
+        return True
+    return not (execution.watch is None or execution.watch.is_known(str(frame.f_globals.get("__name__"))))
 
 
 def _record_name(frame: FrameType, name: str) -> None:

@@ -8,6 +8,7 @@ import os
 import queue
 import socket
 import sqlite3
+import string
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -204,11 +205,18 @@ def test_a_replay_notices_another_value_of_a_variable_which_the_log_lacks(monkey
     assert "environment variable RAYRDMA_TEST_KEY" in leader.follower().verifier.differences[""].text
 
 
-@pytest.mark.parametrize("is_standard", [True, False])
-def test_a_replay_notices_another_value_of_a_variable_that_a_library_reads(monkeypatch, is_standard):
+LIBRARY_LOOKUPS = {
+    "standard": partial(os.path.expandvars, "$XDG_CONFIG_HOME"),
+    "installed": partial(click.get_app_dir, "shop"),
+    "given the variables": lambda: string.Template("$XDG_CONFIG_HOME").substitute(os.environ),
+}
+
+
+@pytest.mark.parametrize("how", LIBRARY_LOOKUPS)
+def test_a_replay_notices_another_value_of_a_variable_that_a_library_reads(monkeypatch, how):
     monkeypatch.setenv("XDG_CONFIG_HOME", "/first")
-    expand, directory = partial(os.path.expandvars, "$XDG_CONFIG_HOME"), partial(click.get_app_dir, "shop")
-    leader = actor_for(lambda n: len(expand() if is_standard else directory()) > 99)
+    look_up = LIBRARY_LOOKUPS[how]
+    leader = actor_for(lambda n: len(look_up()) > 99)
     leader.ask("call", 1)
     leader.ask("call", 1)
     leader.sessions._digest_after = lambda *_: 0
