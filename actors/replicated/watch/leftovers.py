@@ -15,9 +15,7 @@ from weakref import finalize, ref
 
 from rayrdma.model.source_location import is_library_file
 from rayrdma.replication.serde.conversion import refers_to
-from rayrdma.replication.serde.finalizers import DISARMED_CLASSES
-from rayrdma.replication.serde.local_values import forget
-from rayrdma.replication.serde.plain_data import is_of_library
+from rayrdma.replication.serde.finalizers import DISARMED_CLASSES, is_users_finalizer
 from rayrdma.replication.serde.references import TASK_CHECKS
 from rayrdma.replication.serde.refusals import collecting_losses, first_new_loss
 from rayrdma.replication.serde.state import has_own_finalizer, portable_pieces
@@ -42,17 +40,12 @@ def cancel_finalizers(after: int, instances: list[Any]) -> str:
     """Cancel the user's newer finalizers of parts of these instances. Return the class name of such a part, if any."""
     name = ""
     for finalizer, _ in takewhile(lambda each: each[1].index > after, reversed(_REGISTRY.copy().items())):
-        owner, callback, *_ = finalizer.peek() or (None, None)
-        if callback is forget:
-            continue
-        kind: type = type(owner)
-        code = getattr(callback, "__code__", None)
-        # A library's finalizer of its own object frees what belongs to that copy.
-        if not is_of_library(kind) or (code is not None and not is_library_file(code.co_filename)):
+        owner, *_ = finalizer.peek() or (None,)
+        if is_users_finalizer(finalizer):
             with suppress(Exception):  # a state that cannot be pickled is refused for that
                 if any(owner is each or refers_to(each, owner) for each in instances):
                     finalizer.detach()
-                    name = kind.__name__
+                    name = type(owner).__name__
     return name
 
 

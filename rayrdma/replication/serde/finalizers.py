@@ -12,7 +12,11 @@ from _thread import RLock
 from collections.abc import Callable
 from gc import is_finalized
 from typing import Any, TypeVar
-from weakref import WeakSet
+from weakref import WeakSet, finalize, getweakrefs, ref
+
+from rayrdma.model.source_location import is_library_file
+from rayrdma.replication.serde.local_values import forget
+from rayrdma.replication.serde.plain_data import is_of_library
 
 T = TypeVar("T")
 
@@ -28,6 +32,21 @@ _lock = RLock()
 def finalizers_of(cls: type) -> list[str]:
     """Return those of `FINALIZERS` that a class has."""
     return [name for name in FINALIZERS if hasattr(cls, name)]
+
+
+def is_users_finalizer(finalizer: finalize[Any, Any]) -> bool:
+    """Return whether a ``weakref.finalize`` is pending and does more than free what belongs to a library's object."""
+    owner, callback, *_ = finalizer.peek() or (None, forget)
+    kind: type = type(owner)
+    code = getattr(callback, "__code__", None)
+    is_users_callback = code is not None and not is_library_file(code.co_filename)
+    return callback is not forget and (is_users_callback or not is_of_library(kind))
+
+
+def has_users_finalizer(part: Any) -> bool:
+    """Return whether the user has registered a ``weakref.finalize`` for an object, even without keeping it."""
+    callbacks = (getattr(each, "__callback__", None) for each in getweakrefs(part) if type(each) is ref)
+    return any(isinstance(each, finalize) and is_users_finalizer(each) for each in callbacks)
 
 
 def disarm(instance: T) -> T:

@@ -187,13 +187,22 @@ class Holding(Sender):
         return rounds
 
 
-@pytest.mark.parametrize("kind", [Leasing, Holding])
+class Finalizing(Sender):
+    async def send(self, how):
+        part, rounds = Part(), 0
+        weakref.finalize(part, int)
+        while await self.wake.get():
+            rounds += 1
+        return rounds
+
+
+@pytest.mark.parametrize("kind", [Leasing, Holding, Finalizing])
 def test_no_upgrade_copies_or_drops_a_tasks_variable_that_has_a_finalizer(kind):
     with SimulatedCluster() as cluster:
         sender = rayrdma.replicated(kind).options(name="sender").remote()
         sender.start("")
         sender.poke()
-        with pytest.raises(rayrdma.UsageError, match=r"Lease\.__del__ would run for each copy"):
+        with pytest.raises(rayrdma.UsageError, match=r"Lease\.__del__ would run for each copy|finalize of a Part"):
             sender.upgrade(rayrdma.replicated(NewSender), let_finish=True)
         cluster.advance(600)
         cluster.restart()

@@ -10,6 +10,7 @@ from contextvars import Context, ContextVar, Token
 from operator import methodcaller
 from types import BuiltinMethodType, CellType, CodeType, FunctionType, MethodType, NoneType, TracebackType
 from typing import Any
+from weakref import getweakrefcount
 
 from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.coroutines.event_loop.tasks import Task
@@ -22,7 +23,7 @@ from rayrdma.replication.coroutines.frames.set_order import refuse_paired_sets
 from rayrdma.replication.serde.awaitables import PRIMITIVE_TYPES, attributes_of, user_variables
 from rayrdma.replication.serde.context_variables import reduce_held_variable
 from rayrdma.replication.serde.definitions import is_importable
-from rayrdma.replication.serde.finalizers import DISARMED_CLASSES
+from rayrdma.replication.serde.finalizers import DISARMED_CLASSES, has_users_finalizer
 from rayrdma.replication.serde.local_values import is_local_value
 from rayrdma.replication.serde.pickling import CloudPickler, Reduced
 from rayrdma.replication.serde.references import Reference
@@ -65,8 +66,8 @@ class FramePickler(CloudPickler):
             return NoneType, ()
         if self._is_strict:
             _refuse_local_value(part)
-            if _refuses_finalizer(kind):
-                raise CannotKeep(f"{kind.__name__}.__del__ would run for each copy", "clean up in a finally block")
+            if fault := _finalizer_fault(part):
+                raise CannotKeep(fault, "clean up in a finally block")
             if reduce := ITERATOR_REDUCERS.get(kind):
                 return reduce(part)
             if kind is type and _is_closure_class(part):
@@ -176,7 +177,7 @@ def _without_dead_variables(frame: layout.Frame, code: CodeType) -> layout.Frame
     frame = frame._replace(slots=frame.slots.copy())
     for index, name in enumerate(code.co_varnames):
         value = frame.slots[index]
-        is_kept = type(value) in (CellType, layout.Bits) or _refuses_finalizer(type(value))  # which uses it at the end
+        is_kept = type(value) in (CellType, layout.Bits) or _finalizer_fault(value)  # which uses it at the end
         if not (is_kept or is_live(code, frame.instruction, name, value)):
             frame.slots[index] = None
     return frame
@@ -199,10 +200,15 @@ def _refuse_local_value(part: Any) -> None:
         raise CannotKeep("it comes from @rayrdma.local", "read that property again after each await, or use a step")
 
 
-def _refuses_finalizer(kind: type) -> bool:
-    """Return whether discarding a copy would run the user's ``__del__``. A stored upgrade must replay all the same."""
+def _finalizer_fault(part: Any) -> str:
+    """Return how a copy would break the user's finalizer, if it would. A stored upgrade must replay all the same."""
+    kind: type = type(part)
     is_users = hasattr(kind, "__del__") and has_own_finalizer(kind) and not kind.__module__.startswith("rayrdma.")
-    return is_users and kind not in DISARMED_CLASSES and not is_tolerated()
+    if is_users and kind not in DISARMED_CLASSES and not is_tolerated():
+        return f"{kind.__name__}.__del__ would run for each copy"
+    if getweakrefcount(part) and has_users_finalizer(part) and not is_tolerated():
+        return f"the weakref.finalize of a {kind.__name__} would never run for a copy"
+    return ""
 
 
 def callbacks_of(future: Any) -> list[Any]:
