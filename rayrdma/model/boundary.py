@@ -7,6 +7,7 @@ decodes it again. The engines therefore carry the same values, and refuse the ot
 from __future__ import annotations
 
 import gc
+import sys
 from collections.abc import Callable, Sequence
 from dataclasses import is_dataclass
 from functools import cache, lru_cache, reduce
@@ -27,6 +28,10 @@ MAX_NESTING = 200
 """The most levels of records and containers in a value. Python compares and pickles a value by recursion."""
 MAX_BYZANTINE_NESTING = 100
 """A deeper value of a Byzantine process is malformed, so that a correct process can pass on whatever it accepts."""
+RECENT_BYTES = 2**14
+"""A boundary remembers about this much of the values that have crossed, and always the last one."""
+ENTRY_BYTES, MIN_PRUNED_BYTES = 256, 2**20
+"""About what an entry of `Copies` takes besides its data, and how much that table grows at least between prunings."""
 UNFIT_ERRORS = (msgspec.DecodeError, TypeError, ValueError, OverflowError, RecursionError)
 _NO_CONTAINER_HEADERS = bytes(byte for byte in range(256) if not (0x80 <= byte <= 0x9F or 0xDC <= byte <= 0xDF))
 
@@ -37,6 +42,25 @@ Decode = Callable[[bytes], Any]
 
 class Copies(dict[int, tuple[Any, Decode, bytes]]):
     """The mutable values that have crossed, by identity, for an engine that hands out one value several times."""
+
+    _prune_at = 0  # the weight at which to look for values that are no longer in use
+    _weight = 0
+
+    def add(self, value: Any, decode: Decode, data: bytes) -> None:
+        """Record a value that has crossed, with the bytes from which to copy it."""
+        self[id(value)] = value, decode, data
+        self._weight += ENTRY_BYTES + len(data)
+        if self._weight > self._prune_at:
+            self._prune()
+
+    def _prune(self) -> None:
+        """Drop the values that only this table holds, because nobody can ask for a copy of those."""
+        probe = (object(),)  # a record or a list allows no weak reference
+        unused = sys.getrefcount(probe[0])
+        for key in [key for key, entry in self.items() if sys.getrefcount(entry[0]) <= unused]:
+            del self[key]
+        self._weight = sum(ENTRY_BYTES + len(entry[2]) for entry in self.values())
+        self._prune_at = 2 * self._weight + MIN_PRUNED_BYTES
 
     def of(self, value: Any) -> Any:
         """Return a new copy of a value that has crossed, or the value itself if it is immutable."""
@@ -50,6 +74,9 @@ class Boundary:
     Args:
         messages: the types of messages that the protocol declares.
         copies: where to record mutable values. The caller must not give those to a process without copying them.
+
+    Attributes:
+        crossed_bytes: the total size of the values that it has decoded.
     """
 
     max_nesting = MAX_NESTING
@@ -61,8 +88,11 @@ class Boundary:
         # A process usually sends or writes one value many times, so remember the last. No protocol passes ``self``.
         self._value: Any = self
         self._decode: Decode | None = None
-        self._data = b""
         self._arrived: Any = None
+        # Many processes send equal values, so decode those once. An entry has the decoder, the value as it arrived, and
+        # whether that is equal and immutable, so that all may hold the one object.
+        self._recent: dict[bytes, tuple[Decode, Any, bool]] = {}
+        self.crossed_bytes = self._forget_at = 0
 
     def message(self, process: int, message: Record) -> Record | None:
         """Return a message as its receiver gets it.
@@ -141,8 +171,21 @@ class Boundary:
             raise ValueTooLarge(region.name, len(data), region.register_bytes)
         if region is None and len(data) > MAX_MESSAGE_BYTES:
             raise _Unfit(f"it has {len(data):,} bytes, and the limit is {MAX_MESSAGE_BYTES >> 20} MiB; split it")
-        if data == self._data and decode is self._decode and self._arrived == value:
-            return self._arrived
+        known = self._recent.get(data)
+        if known is None or known[0] is not decode or known[1] != value:
+            known = self._decode_anew(value, decode, data)
+        self._decode, arrived, is_shared = known
+        self._value, self._arrived = self, arrived
+        if is_shared and type(value) is type(arrived):
+            try:
+                hash(value)  # a set, for example, arrives equal as a frozenset, and can change before it comes again
+                self._value = value
+            except TypeError:
+                pass
+        return arrived
+
+    def _decode_anew(self, value: Any, decode: Decode, data: bytes) -> tuple[Decode, Any, bool]:
+        """Decode and check a value, and return its new entry of ``_recent``."""
         arrived = decode(data)
         try:
             hash(arrived)
@@ -153,17 +196,15 @@ class Boundary:
         # Nesting of no declared type arrives as lists and dicts, so a finite type bounds that of an immutable value.
         if len(data) > self.max_nesting and not (is_immutable and _decodes_finite_type(decode)):
             self._check_encoded_nesting(data)
-        is_equal = (arrived == value or self._check_changed(value, arrived)) and is_immutable
-        if not is_equal and self._copies is not None:
-            self._copies[id(arrived)] = arrived, decode, data
-        elif is_equal:
-            try:
-                hash(value)  # a set, for example, arrives equal as a frozenset, and can change before it comes again
-            except TypeError:
-                is_equal = False
-        self._value = value if is_equal and type(value) is type(arrived) else self
-        self._decode, self._data, self._arrived = decode, data, arrived
-        return arrived
+        is_shared = (arrived == value or self._check_changed(value, arrived)) and is_immutable
+        if not is_shared and self._copies is not None:
+            self._copies.add(arrived, decode, data)
+        if self.crossed_bytes > self._forget_at:
+            self._recent.clear()
+            self._forget_at = self.crossed_bytes + RECENT_BYTES
+        self.crossed_bytes += len(data)
+        known = self._recent[data] = decode, arrived, is_shared
+        return known
 
     def _check_encoded_nesting(self, data: bytes) -> None:
         if len(data.translate(None, _NO_CONTAINER_HEADERS)) > self.max_nesting:

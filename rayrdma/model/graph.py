@@ -120,7 +120,9 @@ class ReachLimitedPolicy:
 
 
 def _limit_to_reach(permission: Permission, reach: frozenset[int]) -> Permission:
-    return Permission(*(members & reach for members in (permission.read, permission.write, permission.readwrite)))
+    sets = permission.read, permission.write, permission.readwrite
+    # Reuse a set where possible, because every memory has its own permissions.
+    return Permission(*(members and (reach if reach <= members else members & reach) for members in sets))
 
 
 def reachable_memories(graph: Graph | None, process: int, memories: int) -> Sequence[int]:
