@@ -20,9 +20,10 @@ from rayrdma.laboratory.faults.plan import parse_crash_sets, parse_partitions, p
 from rayrdma.laboratory.inputs.reference import parse_byzantine, resolve
 from rayrdma.laboratory.inputs.scenario import check_choice, check_size
 from rayrdma.laboratory.results.finding import record_finding
-from rayrdma.laboratory.results.recording import ResultNotWritten
+from rayrdma.laboratory.results.recording import TRACE, ResultNotWritten
 from rayrdma.laboratory.results.result import Result, with_json_decisions
 from rayrdma.laboratory.results.terminal import show_result
+from rayrdma.laboratory.results.trace_file import MAX_UNREQUESTED_BYTES
 from rayrdma.laboratory.results.transcript import format_case_result
 from rayrdma.laboratory.simulator.explore.hunt import Finding
 from rayrdma.laboratory.simulator.explore.play import read_play
@@ -166,6 +167,10 @@ def run(
     with _verdict_first(as_json), progress_reporter(lines=is_large and not as_json) as report:
         result = planned.run(lambda done, rounds: report("running rounds", done, rounds), activity=report)
     _print_result(result, as_json)
+    if result.folder is not None and not Path(result.folder, TRACE).exists():
+        warn(
+            f"the folder has no {TRACE}, which would exceed {MAX_UNREQUESTED_BYTES >> 20} MiB; pass --trace to write it"
+        )
     if result.never_struck:
         unit = "seconds" if engine == "ray" else "delays"
         warn(

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Collection, Container, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable
 from typing import Any, NamedTuple
 
 import msgspec
 
 from rayrdma.model.graph import Graph
 from rayrdma.model.regions import ENCODE
-from rayrdma.model.trace import Decided, Event, Issued, Sent
 
 
 class Costs(msgspec.Struct, frozen=True):
@@ -75,46 +73,6 @@ def count_connections(process: int, accessed: Collection[int], graph: Graph | No
     return len(accessed) - (graph is not None and process in accessed)
 
 
-def count_trace(
-    trace: Sequence[Event],
-    graph: Graph | None,
-    byzantine: Container[int],
-    signatures: Mapping[int, tuple[int, int]],
-    signatures_at_decision: Mapping[int, tuple[int, int]],
-) -> RoundCosts:
-    """Count the costs of a simulated round. A trace has no signatures, so those made and verified are passed in."""
-    spent: dict[int, _Spent] = defaultdict(_Spent)
-
-    def costs(signed: Mapping[int, tuple[int, int]]) -> Costs:
-        processes = (process for process in {*spent, *signed} if process not in byzantine)
-        return sum_costs(spent[each].counts(each, graph, signed.get(each, (0, 0))[0]) for each in processes)
-
-    until_decision = None
-    message, size = None, 0
-    for event in trace:
-        if type(event) is Sent:
-            if event.message is not message:  # a broadcast is encoded once
-                message, size = event.message, message_size(event.message)
-            sender = spent[event.process]
-            sender.messages += 1
-            sender.message_bytes += size
-        elif type(event) is Issued:
-            spent[event.process].memories.append(event.memory)
-        elif until_decision is None and type(event) is Decided:
-            until_decision = costs(signatures_at_decision)
-    return RoundCosts(costs(signatures), until_decision)
-
-
-class _Spent:
-    """One process's part of a trace. ``memories`` has an entry for each operation."""
-
-    __slots__ = ("memories", "message_bytes", "messages")
-
-    def __init__(self) -> None:
-        self.messages = 0
-        self.message_bytes = 0
-        self.memories: list[int] = []
-
-    def counts(self, process: int, graph: Graph | None, signatures: int) -> Counts:
-        connections = count_connections(process, {*self.memories}, graph)
-        return Counts(self.messages, self.message_bytes, len(self.memories), signatures, connections)
+def sum_round(until_end: Iterable[Counts], until_decision: Iterable[Counts] | None) -> RoundCosts:
+    """Combine the counts of the processes at the end of a round, and at its first decision if there was one."""
+    return RoundCosts(sum_costs(until_end), None if until_decision is None else sum_costs(until_decision))

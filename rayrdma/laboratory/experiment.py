@@ -19,8 +19,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
 
+from rayrdma.clusters.capacity import NotEnoughMemory
 from rayrdma.clusters.needs import Needs
 from rayrdma.clusters.placement import Placement
+from rayrdma.laboratory.checks.registry import reads_whole_trace
 from rayrdma.laboratory.faults.byzantine import RENAMED_BEHAVIOURS
 from rayrdma.laboratory.faults.plan import Byzantine, CrashSet, Fault, MachineCrash, Partition, expand_node_faults
 from rayrdma.laboratory.inputs.event_limit import check_event_limit
@@ -30,14 +32,17 @@ from rayrdma.laboratory.results.recording import Recording
 from rayrdma.laboratory.results.repetition import check_repeatable, in_new_processes, is_user_code
 from rayrdma.laboratory.results.replay import NotReproduced, Replay, explain_changed_log, load_replay
 from rayrdma.laboratory.results.result import Result
+from rayrdma.laboratory.results.trace_file import TraceFile
+from rayrdma.laboratory.simulator.budget import rare_collections
 from rayrdma.laboratory.simulator.determinism import DEPENDS_ON_HASHES, TraceLines
 from rayrdma.laboratory.simulator.engine import SimulatedRound, simulate
+from rayrdma.laboratory.simulator.tracing import BEGINNING_BYTES, Readers
 from rayrdma.model.boundary import MAX_MESSAGE_BYTES, UNFIT_ERRORS
 from rayrdma.model.errors import ProtocolError, RayrdmaError, UsageError
 from rayrdma.model.graph import Graph, complete
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import ENCODE, Value
-from rayrdma.model.trace import encode_trace
+from rayrdma.model.trace import encode_in_pieces
 from rayrdma.protocols.pbft import PBFT
 
 if TYPE_CHECKING:
@@ -102,8 +107,8 @@ class RunConfig:
             many to prove the tolerance of a large graph, if the protocol needs that.
         register_bytes: the size of each register. If None, use the protocol's own size.
         storage: the directory in which to create the run folder. If None, nothing is written.
-        trace: whether to draw the last round as diagram.html in the run folder. The simulator always records a
-            trace. A run on Ray does if this is set, or if the protocol has checks of its own.
+        trace: whether to draw the last round as diagram.html in the run folder, and to write trace.jsonl even if it
+            exceeds 32 MiB. A run on Ray records a trace only if this is set, or if the protocol has checks of its own.
         max_events: the number of events at which a simulated round, or the trace of a round on Ray, is cut short. If
             None, a million, or more for a large system.
     """
@@ -154,10 +159,11 @@ class Experiment:
             UsageError: the configuration is invalid.
         """
         check_choice("engine", self.config.engine, ENGINES)
-        if self.config.max_events is not None:
-            check_event_limit(self.config.max_events)
         protocol = resolve(self.protocol) if isinstance(self.protocol, str) else check_protocol(self.protocol)
         refuse_misnamed_checks(protocol)
+        if self.config.max_events is not None:
+            keeps_trace = self.config.engine == "ray" or self.config.trace or reads_whole_trace(protocol)
+            check_event_limit(self.config.max_events, keeps_trace)
         topology = self.scaling.topology
         if isinstance(topology, str):
             raise UsageError(
@@ -303,7 +309,8 @@ def record_run(
         on_start: called when the engine has accepted the scenario, before any process takes a step.
         watches_files: whether Ray's actors report the files that they use.
     """
-    scenario, config = experiment.scenario(), experiment.config
+    with rare_collections(0):  # a large graph has many tuples and sets
+        scenario, config = experiment.scenario(), experiment.config
     if watches_files:
         scenario = replace(scenario, watches_files=True)
     _dry_run_byzantine_log(scenario, config.engine)
@@ -456,23 +463,23 @@ def _try_replay(file: Path | str, recorded: Replay, storage: Path | str | None) 
 
 
 def _digest_of_replay(scenario: Scenario, recorded: Replay) -> str:
-    digest = hashlib.sha256()
-    for simulated in simulate(scenario, recorded.choices):
-        digest.update(encode_trace(list(simulated.observation.trace)))
-    return digest.hexdigest()
+    text = TraceFile()
+    for simulated in simulate(scenario, recorded.choices, readers=Readers(trace=False, stream=text.add)):
+        text.add(simulated.observation.trace or ())
+    return text.digest
 
 
 def _replay_here(file: Path | str, recorded: Replay, storage: Path | str | None) -> Result:
     scenario = replace(_recorded_scenario(recorded), trace=storage is not None)
-    digest = hashlib.sha256()
-    with Recording(scenario, "sim", storage) as recording, explain_changed_log(file, recorded):
+    with Recording(scenario, "sim", storage, needs_digest=True) as recording, explain_changed_log(file, recorded):
         try:
-            for simulated in simulate(scenario, recorded.choices):
+            for simulated in simulate(scenario, recorded.choices, readers=recording.readers):
                 recording.add_simulated(simulated)
-                digest.update(encode_trace(list(simulated.observation.trace)))
+        except NotEnoughMemory:
+            raise
         except UsageError as error:
             raise NotReproduced(f"{file} is not reproduced: {error}") from error
-        if digest.hexdigest() != recorded.trace_sha256:
+        if recording.trace_sha256 != recorded.trace_sha256:
             raise NotReproduced(
                 f"{file} is not reproduced: the trace differs from the one recorded with rayrdma "
                 f"{recorded.versions.get('rayrdma', '?')}; either the protocol or the library has changed, "
@@ -502,7 +509,7 @@ def _recorded_scenario(recorded: Replay) -> Scenario:
 def _run_simulated(
     scenario: Scenario, recording: Recording, progress: Progress | None, on_start: Callable[[], object]
 ) -> None:
-    for simulated in simulate(scenario, on_start=on_start):
+    for simulated in simulate(scenario, on_start=on_start, readers=recording.readers):
         if recording.rounds == 0 and _has_user_code(scenario):
             _check_repeatable(scenario, simulated)
         decided = recording.add_simulated(simulated)
@@ -516,17 +523,32 @@ def _has_user_code(scenario: Scenario) -> bool:
 
 
 def _check_repeatable(scenario: Scenario, first: SimulatedRound) -> None:
-    # The default limit of events depends on the free RAM, of which the first run has taken some.
-    again = partial(_run_first_round, replace(scenario, rounds=1, max_events=first.choices.events))
-    check_repeatable(again, scenario.protocol, scenario.seed, scenario.byzantine().values(), _trace_lines(first))
+    """Repeat the beginning of the first round, which is all of a short one, unless there is no memory for that."""
+    if first.observation._shortage:
+        return
+    again = partial(_run_beginning, replace(scenario, rounds=1))
+    is_long = first.observation._beginning is not None
+    with suppress(NotEnoughMemory):
+        classes = scenario.byzantine().values()
+        check_repeatable(again, scenario.protocol, scenario.seed, classes, _trace_lines(first), is_long=is_long)
 
 
-def _run_first_round(scenario: Scenario) -> TraceLines:
-    return _trace_lines(next(simulate(scenario)))
+def _run_beginning(scenario: Scenario) -> TraceLines:
+    simulated = next(simulate(scenario, readers=Readers(trace=False, choices=False, only_beginning=True)))
+    if simulated.observation._shortage:  # its lines would differ for no fault of the protocol
+        raise NotEnoughMemory(simulated.observation._shortage)
+    return _trace_lines(simulated)
 
 
 def _trace_lines(simulated: SimulatedRound) -> TraceLines:
-    return encode_trace(list(simulated.observation.trace)).splitlines()
+    """Return the lines of a round's beginning. A piece that follows the first `BEGINNING_BYTES` becomes its digest."""
+    observation = simulated.observation
+    lines: list[bytes] = []
+    size = 0
+    for piece in encode_in_pieces(observation.trace if observation._beginning is None else observation._beginning):
+        size += len(piece)
+        lines += piece.splitlines() if size <= BEGINNING_BYTES else [hashlib.sha256(piece).hexdigest().encode()]
+    return lines
 
 
 def _run_live(

@@ -275,16 +275,13 @@ class Process(WaitContext):
         Raises:
             ProtocolError: there is no such process, or the message does not fit a type that the protocol declares.
         """
-        if self.boundary is None:
-            self._send(to, message, self.current.depth + 1)
-        else:
-            self._send_across(self.boundary, to, message, self.current.depth + 1)
-
-    def _send_across(self, boundary: Boundary, to: int, message: Record, depth: int) -> None:
-        if type(to) is not int or not 0 <= to < self.n:
-            to = self._party(to, "process", self.n)
-        if (arrived := boundary.message(self.id, message)) is not None:
-            self._send(to, arrived, depth)
+        if self.boundary is not None:
+            if type(to) is not int or not 0 <= to < self.n:
+                to = self._party(to, "process", self.n)
+            if (arrived := self.boundary.message(self.id, message)) is None:
+                return
+            message = arrived
+        self._send(to, message, self.current.depth + 1)
 
     def broadcast(self, message: Record) -> None:
         """Send a message to every process, this one included."""
@@ -292,8 +289,9 @@ class Process(WaitContext):
             for to in range(self.n):
                 self.send(to, message)
         elif (arrived := self.boundary.message(self.id, message)) is not None:
+            depth = self.current.depth + 1
             for to in range(self.n):
-                self._send(to, arrived, self.current.depth + 1)
+                self._send(to, arrived, depth)
 
     def receive(
         self,
@@ -561,12 +559,18 @@ class Process(WaitContext):
 
     def _deliver(self, sender: int, message: Record, depth: int) -> None:
         """Hand an incoming message to the first waiting `receive` that matches it, or store it in the inbox."""
-        receivers = self._receivers = [receive for receive in self._receivers if receive.waiter is not None]
-        for position, receive in enumerate(receivers):
-            if receive.takes(sender, message):
+        receivers = self._receivers
+        position = 0
+        while position < len(receivers):
+            receive = receivers[position]
+            if receive.waiter is None:
+                del receivers[position]
+            elif isinstance(message, receive.types) and (receive.sender is None or receive.sender == sender):
                 del receivers[position]
                 receive.complete((sender, message), depth)
                 return
+            else:
+                position += 1
         if (arrivals := self._inbox.get(type(message))) is None:
             arrivals = self._inbox[type(message)] = deque()
         self._arrivals += 1

@@ -48,7 +48,12 @@ class Verifier:
     """The public keys of all processes."""
 
     def __init__(self, public: dict[int, bytes]) -> None:
-        self._keys = {process: VerifyKey(key) for process, key in public.items()}
+        self._keys: dict[int, VerifyKey] = {}
+        for process, key in public.items():
+            self._add_key(process, key)
+
+    def _add_key(self, process: int, key: bytes) -> None:
+        self._keys[process] = VerifyKey(key)
 
     def valid(self, signer: int, statement: bytes, signature: bytes) -> bool:
         """Return whether ``signature`` is process ``signer``'s signature of ``statement``."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
 from copy import deepcopy
 from dataclasses import is_dataclass
 from typing import Any
@@ -15,6 +15,7 @@ from .permissions import Permission
 from .regions import ENCODE
 
 CONTAINERS = (msgspec.Struct, dict, list, tuple)
+EVENTS_PER_PIECE = 32
 
 
 class Event(msgspec.Struct, frozen=True, tag=True, gc=False):
@@ -208,7 +209,8 @@ def _encode_other(value: Any) -> Any:
     return plain_number(value)
 
 
-encode_json = msgspec.json.Encoder(enc_hook=_encode_other).encode
+_JSON_ENCODER = msgspec.json.Encoder(enc_hook=_encode_other)
+encode_json = _JSON_ENCODER.encode
 
 
 def as_json_value(value: Any) -> Any:
@@ -229,15 +231,27 @@ def _encode_event(event: Event) -> bytes:
         return encode_json(type(event)(*map(as_json_value, msgspec.structs.astuple(event))))
 
 
-def encode_trace(events: list[Any]) -> bytes:
+def encode_trace(events: Sequence[Any]) -> bytes:
     """Encode a trace as JSON lines. The same run always produces the same bytes.
 
     Raises:
         ProtocolError: a protocol passed a value to `Process.note` that cannot be encoded.
     """
     try:
-        return b"".join(_encode_event(event) + b"\n" for event in events)
+        try:
+            return _JSON_ENCODER.encode_lines(events)
+        except TypeError:
+            return b"".join(_encode_event(event) + b"\n" for event in events)
     except (TypeError, ValueError, RecursionError) as error:
         raise ProtocolError(
             f"a note cannot be written to the trace ({error}); pass only strings, numbers and tuples of them to note()"
         ) from error
+
+
+def encode_in_pieces(events: Sequence[Any]) -> Iterator[bytes]:
+    """Yield the result of `encode_trace` in pieces of whole lines.
+
+    Events share their values, and their text does not. It can therefore be a hundred times as large as the trace.
+    """
+    for start in range(0, len(events), EVENTS_PER_PIECE):
+        yield encode_trace(events[start : start + EVENTS_PER_PIECE])

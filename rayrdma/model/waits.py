@@ -85,15 +85,14 @@ class Receive(Completion[tuple[int, Any]]):
         quorum: int,
         lacking: Callable[[], str] | None,
     ) -> None:
-        super().__init__(process)
+        self.process = process  # calling the base class's constructor would double the time of this one
+        self.done = False
+        self.depth = 0
+        self.waiter = None
         self.types = types
         self.sender = sender
         self.quorum = quorum
         self.lacking = lacking
-
-    def takes(self, sender: int, message: Record) -> bool:
-        """Return whether a message matches the awaited types and sender."""
-        return isinstance(message, self.types) and (self.sender is None or self.sender == sender)
 
     def waiting_for(self) -> str:
         if self.lacking is not None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Coroutine
 from typing import Any
 
-from rayrdma.laboratory.simulator.keys import identities
+from rayrdma.laboratory.simulator.keys import identity
 from rayrdma.model.operations import Operation
 from rayrdma.model.permissions import everyone
 from rayrdma.model.process import Process
@@ -53,7 +53,7 @@ class HandProcess(Process):
         self.timers.append(sleep)
 
     def _make_signatures(self) -> Signatures:
-        return identities(self.n)[self.id].signatures(0)
+        return identity(self.id, self.n).signatures(0)
 
     def _await_change(self, watch: Watch, change: Change) -> None:
         raise NotImplementedError

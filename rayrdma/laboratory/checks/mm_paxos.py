@@ -61,13 +61,12 @@ def _choices(observation: Observation, kind: type[Sent] | type[Delivered]) -> It
     quorum = _AllInReach if issubclass(observation.protocol, MMPaxosOptimal) else _Majority
     quorums: dict[int, _Majority | _AllInReach] = defaultdict(lambda: quorum(observation))
     for position, event in enumerate(observation.trace or ()):
-        if type(event) is not kind:
-            continue
-        assert isinstance(event, (Sent, Delivered))
-        if isinstance(message := event.message, AcceptedBy) and message.ballot in carried:
+        if type(event) is kind and isinstance(message := event.message, AcceptedBy) and message.ballot in carried:
             speaker = event.sender if isinstance(event, Delivered) else event.process
             if quorums[message.ballot].is_complete_with(speaker, message.acceptor):
                 yield Chosen(position, message.ballot, carried.pop(message.ballot))
+                if not carried:
+                    return
 
 
 class _Majority:

@@ -100,6 +100,10 @@ class Observation:
     stopped_at: float | None = None
     # A function, because only a result needs the costs, and only those of its last round.
     _count_costs: Callable[[], RoundCosts] | None = field(default=None, repr=False, compare=False)
+    # The first events of a long simulated round, on which the simulator checks itself. None in any other round.
+    _beginning: Sequence[Event] | None = field(default=None, repr=False, compare=False)
+    # Why the round was stopped for lack of memory, or an empty string.
+    _shortage: str = field(default="", repr=False, compare=False)
 
 
 def cached_per_observation(work: Callable[[Observation], T]) -> Callable[[Observation], T]:

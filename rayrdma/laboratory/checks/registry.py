@@ -131,6 +131,12 @@ def demands_trace(protocol: type[Protocol]) -> bool:
     return any(map(needs_trace, declared_checks(protocol)))
 
 
+def reads_whole_trace(protocol: type[Protocol]) -> bool:
+    """Return whether a simulated round must keep its trace for a protocol's checks, however long it is."""
+    is_conditional = any(isinstance(part, TerminatesIf) for part in protocol.problem)
+    return is_conditional or bool(_inherited(protocol)) or demands_trace(protocol)
+
+
 def has_invariants(protocol: type[Protocol]) -> bool:
     """Return whether a protocol has invariants beyond the consensus properties and the rules of the model."""
     return bool(_inherited(protocol) or declared_checks(protocol))
@@ -160,18 +166,25 @@ def run_checks(observation: Observation, model: bool = True) -> list[Checked]:
     `rayrdma.laboratory.checks.outcome.termination`.
 
     Args:
-        model: whether to include the rules of the model. They test the engine rather than the protocol.
+        model: whether to include the rules of the model. They test the engine rather than the protocol, so they
+            cover only the beginning of a long simulated round.
 
     Raises:
         ProtocolError: a check raised an exception or returned an invalid result.
     """
     declared = declared_checks(observation.protocol)
     view = guarded(observation)
+    beginning = None
+    if model and observation._beginning is not None:
+        beginning = replace(observation, trace=observation._beginning, unknown={}, derived={}, ended=False)
     results = []
     for check in checks_for(observation.protocol):
         if not model and check in MODEL:
             continue
         is_declared = check in declared
+        if beginning is not None and check in MODEL and not is_declared:
+            results.append(_evaluate(check, beginning))
+            continue
         if reason := _why_not_run(check, observation, is_declared):
             results.append(Checked(check, None, reason, is_declared))
             continue

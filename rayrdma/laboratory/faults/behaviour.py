@@ -185,7 +185,9 @@ class Facade(Process):
             if real.boundary is None:  # it is another facade
                 real._send(receiver, instead, depth)
             else:
-                real._send_across(real.boundary, receiver, instead, depth)
+                receiver = real._party(receiver, "process", real.n)
+                if (arrived := real.boundary.message(real.id, instead)) is not None:
+                    real._send(receiver, arrived, depth)
 
     def decide(self, value: Value, slot: int = 0, depth: int | None = None) -> None:
         self.decided, self.decision, self.slot = True, value, slot

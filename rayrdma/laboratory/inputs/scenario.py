@@ -128,7 +128,7 @@ class Scenario:
 
     @property
     def event_limit(self) -> int:
-        """The maximum number of events in a simulated round, and in the trace of a round on Ray."""
+        """The maximum number of events in the trace of a round on Ray."""
         return self.max_events or default_event_limit(self.n, self.memories)
 
     def placement(self, machines: int) -> Placement:

@@ -6,7 +6,6 @@ points to a folder only after its result is written. An interrupted run keeps it
 
 from __future__ import annotations
 
-import hashlib
 import os
 import re
 import shlex
@@ -50,17 +49,17 @@ class RunFolder:
         with _writing(path), path.open("ab") as stream:
             stream.write(content)
 
-    def truncate(self, file: str, size: int) -> str:
-        """Truncate a file to ``size`` bytes, which drops any partial write left by an interruption.
-
-        Returns:
-            The SHA-256 hex digest of the remaining content.
-        """
+    def truncate(self, file: str, size: int) -> None:
+        """Truncate a file to ``size`` bytes, which drops any partial write left by an interruption."""
         path = self.path / file
-        with _writing(path), path.open("ab+") as stream:
+        with _writing(path), path.open("ab") as stream:
             stream.truncate(size)
-            stream.seek(0)
-            return hashlib.file_digest(stream, "sha256").hexdigest()
+
+    def remove(self, file: str) -> None:
+        """Remove a file if it exists."""
+        path = self.path / file
+        with _writing(path):
+            path.unlink(missing_ok=True)
 
     def mark_latest(self) -> None:
         """Point the ``latest`` symlink at this folder, atomically."""

@@ -5,31 +5,34 @@ A *round* executes the protocol once. The *run folder* is the directory for the 
 
 from __future__ import annotations
 
-import hashlib
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 from types import TracebackType
+from typing import NamedTuple
 
 from rayrdma.installed import versions
 from rayrdma.laboratory.checks.locate import locate_violation
 from rayrdma.laboratory.checks.observation import Observation, cached_per_observation
-from rayrdma.laboratory.checks.registry import NOT_REACHED, Checked, name_of, run_checks
+from rayrdma.laboratory.checks.registry import NOT_REACHED, Checked, name_of, reads_whole_trace, run_checks
 from rayrdma.laboratory.costs import Costs
 from rayrdma.laboratory.faults.plan import Crash, Fault, Restart
 from rayrdma.laboratory.faults.tolerance import has_graph_tolerance, tolerance_on, unmet_condition
 from rayrdma.laboratory.inputs.scenario import Scenario
-from rayrdma.laboratory.simulator.engine import Choices, SimulatedRound
+from rayrdma.laboratory.simulator.budget import rare_collections
+from rayrdma.laboratory.simulator.engine import Choices, SimulatedRound, simulate
+from rayrdma.laboratory.simulator.tracing import Readers
 from rayrdma.laboratory.simulator.watchdog import Watchdog
 from rayrdma.model.errors import NotWritten
 from rayrdma.model.graph import reachable_memories
 from rayrdma.model.protocol import tolerated_failures
-from rayrdma.model.trace import encode_trace
 
 from .folder import RunFolder
 from .replay import encode_replay
 from .result import DECIDED, DONE, Cause, CheckResult, Result, Round, summarize_round
+from .trace_file import TraceFile
 from .verdict import Judgement, excused, judge
 
 SIMULATED = "simulated"
@@ -42,6 +45,15 @@ class ResultNotWritten(NotWritten):
     result: Result
 
 
+class _RecordedRound(NamedTuple):
+    """A finished round, with the size and the digest of the trace's text up to its end."""
+
+    summary: Round
+    choices: Choices | None
+    trace_bytes: int
+    trace_sha256: str
+
+
 class Recording:
     """A context manager that collects a run's rounds, and completes the run folder on exit, even after an exception.
 
@@ -49,6 +61,7 @@ class Recording:
         scenario: the scenario being run.
         engine: ``sim`` or ``ray``.
         storage: the directory in which to create the run folder. If None, nothing is written.
+        needs_digest: whether to compute `trace_sha256` even without a run folder.
     Raises:
         ResultNotWritten: on exit, if the run folder could not be written.
 
@@ -63,7 +76,7 @@ class Recording:
         judgement: the verdict on the rounds so far. A run stops at the first round that does not decide.
     """
 
-    def __init__(self, scenario: Scenario, engine: str, storage: Path | str | None) -> None:
+    def __init__(self, scenario: Scenario, engine: str, storage: Path | str | None, needs_digest: bool = False) -> None:
         self.scenario = scenario
         self.engine = engine
         pairs = sum(
@@ -78,10 +91,13 @@ class Recording:
         self.never_struck: Sequence[Fault] = ()
         self.judgement = Judgement(Cause.STOPPED, "stopped before the first round ended")
         self._storage = storage
+        self._encodes_trace = needs_digest or storage is not None
         self._folder: RunFolder | None = None
         self._write_error: NotWritten | None = None
-        # Each entry is a round's summary, its scheduling choices, and its size in the trace file in bytes.
-        self._recorded_rounds: list[tuple[Round, Choices | None, int]] = []
+        # Only a simulation can produce its trace again.
+        self._trace_file = TraceFile(self._append_to_trace, is_required=scenario.trace or engine != "sim")
+        self._recorded_rounds: list[_RecordedRound] = []
+        self._last_events = 0
         self._last: Observation | None = None
         self._checked: list[Checked] = []
 
@@ -90,39 +106,53 @@ class Recording:
         """The number of rounds added so far."""
         return len(self._recorded_rounds)
 
+    @property
+    def trace_sha256(self) -> str:
+        """The digest of the trace of the rounds added so far."""
+        return self._recorded_rounds[-1].trace_sha256
+
+    @property
+    def readers(self) -> Readers:
+        """What this recording needs of each simulated round."""
+        keeps_trace = reads_whole_trace(self.scenario.protocol)
+        if not self._encodes_trace:
+            return Readers(trace=keeps_trace, choices=False)
+        return Readers(trace=keeps_trace or self.scenario.trace, stream=self._trace_file.add)
+
     def add(self, observation: Observation, ended: bool = True, choices: Choices | None = None) -> bool:
         """Run the checks on a finished round, and record the round.
 
         Args:
             ended: True if no further event was possible in the round; False if it was cut short.
-            choices: the simulator's scheduling choices, or None on Ray.
+            choices: the simulator's scheduling choices, if they were recorded.
         Returns:
             True if the round decided or completed, so the run should continue.
         """
-        with Watchdog():
+        with Watchdog(), rare_collections(observation.n):
             checked = run_checks(observation)
         for position, earlier in enumerate(self._checked):
             if checked[position].not_run == NOT_REACHED:  # one round that reaches the state is enough
                 checked[position] = earlier
-        size = 0
-        if self._storage is not None:
-            with self._deferring_write_errors():
-                size = self._write(self._storage, observation)
+        trace_file = self._trace_file
+        if self._encodes_trace:
+            trace_file.add(observation.log if observation.trace is None else observation.trace)
+            trace_file.flush()
+        summary = summarize_round(observation, live=self.engine != "sim")
         # A single append commits the round, so an interrupt leaves it either fully recorded or not recorded at all.
-        self._recorded_rounds.append((summarize_round(observation, live=choices is None), choices, size))
+        self._recorded_rounds.append(_RecordedRound(summary, choices, trace_file.size, trace_file.digest))
         self._last, self._checked = observation, checked
         self.judgement = judge(observation, checked, ended)
         return self.judgement.verdict in (DECIDED, DONE)
 
     def add_simulated(self, simulated: SimulatedRound) -> bool:
         """Record a simulated round as `add` does, together with the faults that have not struck."""
-        self.never_struck = simulated.never_struck
+        self.never_struck, self._last_events = simulated.never_struck, simulated.events
         return self.add(simulated.observation, simulated.is_over, simulated.choices)
 
     def result(self) -> Result:
         """Return the result of the rounds recorded so far."""
         last, scenario = self._last, self.scenario
-        rounds = [round for round, _, _ in self._recorded_rounds]
+        rounds = [round.summary for round in self._recorded_rounds]
         decided = next((round for round in reversed(rounds) if round.decided), Round(None, None, None, 0))
         decisions = sorted(last.decisions, key=lambda decided: decided.process) if last is not None else []
         costs, first_decision_costs = (None, None) if last is None else _costs_of(last)
@@ -179,12 +209,13 @@ class Recording:
         )
 
     def replay_of_only_round(self) -> bytes:
-        """Return the replay file of a simulated run of one round, which needs no run folder."""
-        ((_, choices, _),) = self._recorded_rounds
-        assert choices is not None
-        assert self._last is not None
-        digest = hashlib.sha256(encode_trace(list(self._last.trace or ()))).hexdigest()
-        return encode_replay(self.scenario, [choices], digest, versions())
+        """Return the replay file of a simulated run of one round without a run folder, which runs again for that."""
+        text = TraceFile()
+        scenario = replace(self.scenario, max_events=max(1, self._last_events))
+        (again,) = simulate(scenario, readers=Readers(trace=False, stream=text.add))
+        assert again.choices is not None
+        text.add(again.observation.trace or ())
+        return encode_replay(scenario, [again.choices], text.digest, versions())
 
     def _is_critical_node(self, parties: Sequence[str]) -> bool:
         """Return whether losing the node that hosts ``parties`` would exceed the protocol's fault tolerance.
@@ -230,10 +261,14 @@ class Recording:
     def _complete_folder(self) -> None:
         if self._folder is None:
             return
-        digest = self._folder.truncate(TRACE, sum(size for _, _, size in self._recorded_rounds))
-        choices = [choices for _, choices, _ in self._recorded_rounds if choices is not None]
+        rounds = self._recorded_rounds
+        if self._trace_file.is_dropped:
+            self._folder.remove(TRACE)
+        else:
+            self._folder.truncate(TRACE, rounds[-1].trace_bytes if rounds else 0)
+        choices = [round.choices for round in rounds if round.choices is not None]
         if choices:
-            self._folder.write(REPLAY, encode_replay(self.scenario, choices, digest, versions()))
+            self._folder.write(REPLAY, encode_replay(self.scenario, choices, self.trace_sha256, versions()))
         result = self.result()
         self._folder.write(RESULT, result.json())
         if result.diagram is not None and self._last is not None:
@@ -249,12 +284,12 @@ class Recording:
             self._folder.write(DIAGRAM, drawn.encode())
         self._folder.mark_latest()
 
-    def _write(self, storage: Path | str, observation: Observation) -> int:
-        if self._folder is None:  # create the folder only when there is a round to write
-            self._folder = RunFolder(storage, self.scenario.protocol.name)
-        lines = encode_trace(list(observation.log if observation.trace is None else observation.trace))
-        self._folder.append(TRACE, lines)
-        return len(lines)
+    def _append_to_trace(self, text: bytes) -> None:
+        if self._storage is not None:
+            with self._deferring_write_errors():
+                if self._folder is None:  # create the folder only when there is a round to write
+                    self._folder = RunFolder(self._storage, self.scenario.protocol.name)
+                self._folder.append(TRACE, text)
 
 
 @cached_per_observation

@@ -17,6 +17,7 @@ from functools import partial
 from typing import Any, TypeVar
 from weakref import WeakSet
 
+from rayrdma.clusters.capacity import NotEnoughMemory
 from rayrdma.clusters.isolation import WorkerCrashed, call_isolated
 from rayrdma.laboratory.faults.behaviour import Behaviour
 from rayrdma.laboratory.faults.byzantine import resolve_behaviour
@@ -31,8 +32,6 @@ Classes = Collection[type[Protocol] | type[Behaviour]]
 
 HASH_SEEDS = range(8)
 """The seeds that are tried once a run has differed. A set of two strings has the same order in all, one time in 128."""
-MAX_TWICE_REPEATED_EVENTS = 100_000
-"""A longer run is not also repeated in this process if the worker has confirmed it."""
 
 _UNCOPYABLE: WeakSet[type[Protocol]] = WeakSet()
 """The protocols that no worker runs as this process does, for a reason other than the hash seed."""
@@ -50,12 +49,14 @@ def check_repeatable(
     seed: int,
     behaviours: Classes = (),
     lines: TraceLines | None = None,
+    is_long: bool = False,
 ) -> None:
     """Check that a run of a user's code gives the same lines again, in this process and in one with another hash seed.
 
     Args:
         run: repeats the run. It is pickled, and may refer to the protocol and the behaviours.
         lines: those of the first run. If None, that run is made here.
+        is_long: whether the run is too costly to be also repeated in this process if the worker has confirmed it.
     Raises:
         ProtocolError: the lines differ. The message shows where, and names the cause.
     """
@@ -68,7 +69,7 @@ def check_repeatable(
     copy = _pickle(run, classes) if _can_start_workers() and protocol not in _UNCOPYABLE else None
     is_confirmed = copy is not None and _confirms(copy, lines)
     # Only a second run in the same process shows the state that the first one has left behind.
-    if not is_confirmed or len(lines) <= MAX_TWICE_REPEATED_EVENTS:
+    if not (is_confirmed and is_long):
         with _silenced():
             check_deterministic(protocol, seed, lines, run())
     if copy is not None and not is_confirmed:
@@ -158,13 +159,15 @@ def _call_in_worker(call: Callable[[], T], directory: str, path: list[str]) -> T
 
 
 def _lines_of_copy(copy: bytes) -> TraceLines | None:
-    """Return the lines of a pickled run, or None if this process cannot load it."""
+    """Return the lines of a pickled run, or None if this process cannot load it or has no memory for it."""
     try:
         run = pickle.loads(copy)
     except Exception:
         return None
     try:
         lines: TraceLines = run()
+    except NotEnoughMemory:
+        return None
     except RayrdmaError as error:  # the run has succeeded once, so this is a difference like any other
         return [str(error).encode()]
     return lines

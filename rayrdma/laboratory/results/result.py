@@ -35,6 +35,7 @@ class Cause(StrEnum):
     LOST = "lost"
     CUT_OFF = "cut-off"
     EVENT_LIMIT = "event-limit"
+    MEMORY_LIMIT = "memory-limit"
     ROUND_LIMIT = "round-limit"
     STILL_ACTIVE = "still-active"
     SLOW_ACTOR = "slow-actor"
@@ -127,8 +128,9 @@ class Result(msgspec.Struct, frozen=True):
         reason: a one-line explanation of the verdict. For a blocked run, the wait that can never end.
         cause: the reason as data, an enum whose members equal their text. ``done`` has the causes ``completed`` and
             ``no-decision-required``; ``blocked`` has ``waiting``, ``all-crashed`` and ``all-settled``; ``unknown`` has
-            ``lost``, ``cut-off``, ``event-limit``, ``round-limit``, ``still-active``, ``slow-actor``, ``own-code``,
-            ``check-not-run`` and ``stopped``. The others are ``decided`` and ``violation``.
+            ``lost``, ``cut-off``, ``event-limit``, ``memory-limit``, ``round-limit``, ``still-active``,
+            ``slow-actor``, ``own-code``, ``check-not-run`` and ``stopped``. The others are ``decided`` and
+            ``violation``.
         losses: one line for each unplanned loss of a process, a memory, a node or a link, over all rounds.
         excused: maps each live process ("p0") that had no need to decide in the last round, and did not, to the reason.
         signatures: maps each process ("p0") that used signatures in the last round to ``{"made": ..., "verified":

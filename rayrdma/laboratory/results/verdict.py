@@ -74,6 +74,8 @@ def _find_cause(observation: Observation, checked: Sequence[Checked], ended: boo
         return _HOLDUPS[observation.holdup]
     if blocked(observation):
         return Cause.ROUND_LIMIT if has_used_up_rounds(observation) else Cause.WAITING
+    if not ended and observation._shortage:
+        return Cause.MEMORY_LIMIT
     if not ended:
         return Cause.STILL_ACTIVE if observation.live else Cause.EVENT_LIMIT
     if _missed_checks(checked):
@@ -107,6 +109,8 @@ def _explain(cause: Cause, observation: Observation, checked: Sequence[Checked])
         case Cause.CHECK_NOT_RUN:
             missed = _missed_checks(checked)[0]
             return f"the check {missed.check.__name__} could not run: {missed.not_run}"
+        case Cause.MEMORY_LIMIT:
+            return observation._shortage
         case Cause.DECIDED:
             parts = [_describe_decisions(observation), *describe_excused(excused(observation))]
         case Cause.WAITING | Cause.ROUND_LIMIT:

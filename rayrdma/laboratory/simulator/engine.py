@@ -6,29 +6,38 @@ a leader to each process. It may be wrong until it *stabilises*.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+import gc
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
+from dataclasses import replace
+from functools import partial
 from typing import Any, TypeVar
 
 import msgspec
 
+from rayrdma.clusters.capacity import NotEnoughMemory
 from rayrdma.laboratory.checks.ending import ends_when_finished
-from rayrdma.laboratory.checks.observation import Observation
 from rayrdma.laboratory.checks.registry import has_invariants
 from rayrdma.laboratory.faults.network import Network
 from rayrdma.laboratory.faults.plan import Fault, Pause
-from rayrdma.laboratory.inputs.event_limit import EVENT_LIMIT
+from rayrdma.laboratory.inputs.event_limit import EVENT_LIMIT, simulated_event_limit
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.errors import UsageError
 
+from .budget import MemoryBudget, rare_collections
+from .effects import without_effect
 from .kernel import Kernel
-from .run import fault_had_effect, observe, round_is_over
+from .run import observe, round_is_over
 from .schedule import Adversary, Constant, Jitter, OmegaOutput, PartitionedSchedule, Recorded, Recorder, Schedule
 from .stepper import ReplayChoices, ScriptedOmega, Stepper
+from .tracing import Readers, TraceKeeper
 from .watchdog import Watchdog
 from .world import World
 
 K = TypeVar("K", bound=Kernel)
+EVERYTHING = Readers()
+MAX_UNCOLLECTED_BYTES = 64 * 2**20
+"""A run that has grown by more collects each round's kernel at once, because that garbage counts against its budget."""
 
 
 class Choices(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -62,14 +71,14 @@ class SimulatedRound(msgspec.Struct, frozen=True):
 
     Attributes:
         observation: the `Observation` that the checks inspect.
-        choices: the recording from which the round can be replayed.
-        is_over: False if the round was cut short by the event limit.
+        choices: the recording from which the round can be replayed, or None if the caller needs none.
+        is_over: False if the round was cut short by the event limit or the memory budget.
         events: the number of events that were handled.
         never_struck: the faults that had no effect in this or any earlier round.
     """
 
     observation: Any
-    choices: Choices
+    choices: Choices | None
     is_over: bool
     events: int
     never_struck: list[Fault]
@@ -97,6 +106,7 @@ def create_kernel(
     round: int = 0,
     world: World | None = None,
     trace: bool = True,
+    metered: Callable[[range], Iterable[int]] = iter,
 ) -> K:
     """Create a kernel of class ``kind`` for one round of a scenario."""
     return kind(
@@ -111,6 +121,7 @@ def create_kernel(
         graph=scenario.graph,
         world=world,
         trace=trace,
+        metered=metered,
     )
 
 
@@ -119,6 +130,7 @@ def simulate(
     recorded: list[Choices] | None = None,
     by: Schedule | None = None,
     on_start: Callable[[], object] = lambda: None,
+    readers: Readers = EVERYTHING,
 ) -> Iterator[SimulatedRound]:
     """Run the rounds of a scenario in order, and yield each result. Crashes carry over to later rounds.
 
@@ -126,11 +138,12 @@ def simulate(
         recorded: the choices to replay, one entry per round.
         by: the schedule to use instead of the one that the scenario names. Ignored if ``recorded`` is given.
         on_start: called in each round once its processes exist, before their first step.
+        readers: what the caller needs of each round.
+    Raises:
+        NotEnoughMemory: the processes cannot start within the `MemoryBudget`, or a replay has outgrown it.
     """
-    world, network = World(), Network(scenario.faults)
-    missing = list(scenario.faults)
-    # The invariants of a built-in protocol are also checked on what follows the end of its round.
-    until_finished = ends_when_finished(scenario.protocol) and not has_invariants(scenario.protocol)
+    world, network, budget = World(), Network(scenario.faults), MemoryBudget()
+    missing: Sequence[Fault] = scenario.faults
     for round in range(scenario.rounds):
         if recorded is None:
             schedule = by or make_schedule(scenario, round)
@@ -140,24 +153,65 @@ def simulate(
             raise UsageError(f"the recording has {len(recorded)} rounds, but the run has more")
         if recorded is None and network:
             schedule = PartitionedSchedule(schedule, network, world.time)
-        recorder = Recorder(schedule)
-        stepped = recorded is not None and recorded[round].order is not None
-        kernel = create_kernel(Stepper if stepped else Kernel, scenario, recorder, round, world)
-        kernel.holds_starts = has_pauses(scenario) if recorded is None else recorded[round].holds_starts
+        replayed = None if recorded is None else recorded[round]
+        with rare_collections(scenario.n):
+            simulated = _Round(scenario, schedule, replayed, readers, budget).run(round, world, missing, on_start)
+            if budget.used > MAX_UNCOLLECTED_BYTES:
+                gc.collect()
+        missing = simulated.never_struck
+        yield simulated
+
+
+class _Round:
+    """Runs one round within the memory budget. ``replayed`` holds its choices if it is a replay."""
+
+    def __init__(
+        self, scenario: Scenario, schedule: Schedule, replayed: Choices | None, readers: Readers, budget: MemoryBudget
+    ) -> None:
+        self._scenario, self._replayed, self._readers, self._budget = scenario, replayed, readers, budget
+        self._recorder = Recorder(schedule) if readers.choices and replayed is None else None
+        self._schedule = self._recorder or schedule
+        self._shortage = ""
+
+    def run(self, round: int, world: World, missing: Sequence[Fault], on_start: Callable[[], object]) -> SimulatedRound:
+        """Run the round. ``missing`` are the faults that have had no effect in earlier rounds."""
+        scenario, replayed = self._scenario, self._replayed
+        kind = Stepper if replayed is not None and replayed.order is not None else Kernel
+        kernel = create_kernel(kind, scenario, self._schedule, round, world, metered=self._budget.metered)
+        kernel.holds_starts = has_pauses(scenario) if replayed is None else replayed.holds_starts
+        keeper = TraceKeeper(kernel, self._readers, scenario.faults)
         on_start()
         with kernel.shared_state.guard(), Watchdog(), closing(kernel):
-            if recorded is not None and isinstance(kernel, Stepper):
-                choices = recorded[round]
-                kernel.run_with_chooser(ReplayChoices(choices.order or ()), choices.events)
+            choices = self._handle_events(kernel, partial(self._may_continue, keeper))
+            keeper.finish()
+            observation = replace(observe(kernel), _beginning=keeper.beginning, _shortage=self._shortage)
+            missing = without_effect(missing, kernel, keeper.activity)
+            return SimulatedRound(observation, choices, round_is_over(kernel), kernel.events, missing)
+
+    def _handle_events(self, kernel: Kernel, may_continue: Callable[[], bool]) -> Choices | None:
+        """Run the kernel to its end, and return the choices with which it can be replayed."""
+        if (replayed := self._replayed) is not None:
+            if isinstance(kernel, Stepper):
+                kernel.run_with_chooser(ReplayChoices(replayed.order or ()), replayed.events)
             else:
-                limit = scenario.event_limit if recorded is None else recorded[round].events
-                kernel.run(limit, until_finished and recorded is None)
-                if not kernel.quiescent:  # a replay stops at the same event
-                    limit = kernel.events
-                leaderships = list(recorder.leaderships())
-                omega = leaderships, recorder.stabilises, recorder.detection
-                choices = Choices(recorder.delays, *omega, events=limit, holds_starts=kernel.holds_starts)
-            observation: Observation = observe(kernel)
-            missing = [fault for fault in missing if not fault_had_effect(fault, kernel)]
-            is_over = round_is_over(kernel)
-        yield SimulatedRound(observation, choices, is_over, kernel.events, missing)
+                kernel.run(replayed.events, may_continue=may_continue)
+            if self._shortage:
+                raise NotEnoughMemory(f"the replay was stopped: {self._shortage}")
+            return replayed
+        scenario, protocol = self._scenario, self._scenario.protocol
+        limit = scenario.max_events or simulated_event_limit(scenario.n, scenario.memories)
+        # The invariants of a built-in protocol are also checked on what follows the end of its round.
+        kernel.run(limit, ends_when_finished(protocol) and not has_invariants(protocol), may_continue)
+        if (recorder := self._recorder) is None:
+            return None
+        if not kernel.quiescent:  # a replay stops at the same event
+            limit = kernel.events
+        omega = list(recorder.leaderships()), recorder.stabilises, recorder.detection
+        return Choices(recorder.delays, *omega, events=limit, holds_starts=kernel.holds_starts)
+
+    def _may_continue(self, keeper: TraceKeeper) -> bool:
+        keeper.collect()
+        if self._budget.is_spent():
+            self._shortage = self._budget.describe()
+            return False
+        return not (self._readers.only_beginning and keeper.beginning is not None)

@@ -42,8 +42,8 @@ class FaultInjector:
         self._omega = omega
         self._processes = processes
         self._due_pauses: list[Pause] = []
-        self._ended_pauses: list[Pause] = []
-        self._memories: list[tuple[After, Crash]] = []
+        self._ended_pauses: set[Pause] = set()
+        self._memories: dict[int, list[tuple[After, Crash]]] = {}  # the crash triggers of each memory
         self._losses = {(fault.process, fault.memory): fault for fault in faults if isinstance(fault, LostCompletion)}
         self._skews = {fault.process: fault for fault in faults if isinstance(fault, ClockSkew)}
         for number in self._world.dead_processes:
@@ -75,8 +75,10 @@ class FaultInjector:
         if fault.process in self._world.dead_processes or fault.memory in self._world.dead_memories:
             return
         if isinstance(fault.at, After):
-            watched = self._memories if fault.process is None else self._processes[fault.process].crash_triggers
-            watched.append((fault.at, fault))
+            if fault.process is not None:
+                self._processes[fault.process].crash_triggers.append((fault.at, fault))
+            elif fault.memory is not None:
+                self._memories.setdefault(fault.memory, []).append((fault.at, fault))
         elif math.ceil(fault.at) <= self._timeline.now:
             self.crash(fault)
         else:
@@ -108,7 +110,7 @@ class FaultInjector:
 
     def resume(self, fault: Pause) -> None:
         """Resume a paused process, and deliver the events that were held for it during the pause."""
-        self._ended_pauses.append(fault)
+        self._ended_pauses.add(fault)
         process = self._processes[fault.process]
         if process.crashed or process.held is None:
             return
@@ -145,8 +147,8 @@ class FaultInjector:
         """
         process, memory, names = operation.process.id, operation.memory, (OPERATION_NAMES[operation.kind], "operation")
         for name in names:
-            for after, fault in self._memories:
-                if fault.memory == memory and after.operation == name and self._count_triggers(after, "memory", memory):
+            for after, fault in self._memories.get(memory, ()):
+                if after.operation == name and self._count_triggers(after, "memory", memory):
                     self.crash(fault)
         if memory in self._world.dead_memories:
             return False

@@ -1,11 +1,11 @@
 """The simulator's kernel: an event loop in virtual time in which a `Schedule` chooses every delay.
 
-Pending events are kept in one heap as (key, sequence, handler, argument), with key = 4 x time + rank. Among events at
+Pending events are ordered as (key, sequence, handler, argument), with key = 4 x time + rank. Among events at
 the same time, faults and outputs of Omega (the leader oracle) come first, then effects at memories, then message
 deliveries and responses. Remaining ties are broken by creation order.
 
 A memory operation issued at time t takes effect at t + d1, and its response arrives at t + d1 + d2. A message arrives
-after one delay d. When a process crashes, the effects of its operations stay in the heap, because an operation that was
+after one delay d. When a process crashes, the effects of its operations stay pending, because an operation that was
 already issued may still take effect. A crashed memory never responds.
 
 A run is *blocked* if no event is left and a live process has not finished. That verdict is a proof for this schedule,
@@ -19,11 +19,12 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Sequence
-from heapq import heappop, heappush
+from collections.abc import Callable, Iterable, Sequence
+from heapq import heappop
 from typing import Any
 
 from rayrdma.laboratory.checks.ending import may_linger
+from rayrdma.laboratory.costs import Counts, count_connections, message_size
 from rayrdma.laboratory.faults.plan import Byzantine, Crash, Fault, Restart
 from rayrdma.laboratory.inputs.event_limit import EVENT_LIMIT
 from rayrdma.model.boundary import Boundary, ByzantineBoundary, Copies
@@ -51,11 +52,16 @@ from rayrdma.model.waits import Change, Sleep, Watch
 from .faults import FaultInjector, create_byzantine_behaviours
 from .omega import SimulatedOmega
 from .process import ByzantineProcess, Engine, SimulatedProcess
-from .schedule import LOST, Schedule
+from .schedule import LOST, Constant, Schedule
+from .watches import Watches, Watching
 from .world import DELIVERY, EFFECT, FAULT, World
 
 MIN_EVENTS_AFTER_FINISH = 100
 """Processes that answer each other for ever get this many events after all have finished, and as many as before."""
+BATCH_EVENTS = 16
+"""The number of events after which a run asks its caller whether to continue."""
+MAX_CLOSELY_WATCHED_PROCESSES = 64
+"""A larger system tests for the end of its round only once in about n events, because that visits all processes."""
 
 
 class Kernel(Engine):
@@ -71,11 +77,18 @@ class Kernel(Engine):
         graph: the shared-memory graph that limits which process can access which memory. None allows all accesses.
         world: the state that earlier instances left, such as the time and past crashes. None starts afresh.
         trace: whether to record a trace of the events.
+        metered: wraps each loop that creates or starts the processes or memories, to watch what it costs.
 
     Attributes:
         holds_starts: whether a pause also holds back the first step and a restart. In replay files up to 0.5.0, the
             first step precedes the pause, and the restart is skipped.
     """
+
+    __slots__ = (
+        "_copies", "_dead_memories", "_delay", "_faults", "_fixed_delay", "_on_delivery", "_on_effect", "_on_response",
+        "_response_delay", "_size", "_sized", "_watches", "events", "memories", "processes", "shared_state",
+        "start_time",
+    )  # fmt: skip
 
     holds_starts = True
 
@@ -93,6 +106,7 @@ class Kernel(Engine):
         graph: Graph | None = None,
         world: World | None = None,
         trace: bool = False,
+        metered: Callable[[range], Iterable[int]] = iter,
     ) -> None:
         super().__init__(world if world is not None else World(), trace)
         n = len(inputs)
@@ -100,15 +114,17 @@ class Kernel(Engine):
         self.start_time = self.now
         self.events = 0
         self.decisions: list[Decided] = []
-        self.signatures_at_decision: dict[int, tuple[int, int]] = {}  # `signatures()` at the first decision
+        self.spent_at_decision: list[Counts] | None = None  # `spent()` at the first decision
+        self._metered = metered
         self.protocol = protocol
         self.inputs = inputs
         self.instance = instance
-        self.changes = -1  # The number of memory changes since a process first watched for one, or -1 until then.
-        self._changed_at = [0] * memories  # for each memory, the value of `changes` at its last change
-        self._watching: list[tuple[SimulatedProcess, Watch, Change]] = []
+        self._watches: Watches | None = None  # None until a process first waits for a change
         self._copies = Copies()  # the trace and the memories keep the originals, which no process ever holds
         self._delay, self._response_delay = schedule.delay, schedule.answer
+        self._fixed_delay = 1 if type(schedule) is Constant else 0  # saves a call for each message
+        self._sized: Record | None = None  # the last message that was sent, because a broadcast is encoded once
+        self._size = 0
         # Bind these methods once, for speed: three in four events use one of them.
         self._on_effect, self._on_response, self._on_delivery = self._effect, self._response, self._delivery
         self._in_flight = self._on_effect, self._part, self._on_response, self._on_delivery, self._changed
@@ -116,14 +132,16 @@ class Kernel(Engine):
         named = {region.name: region for region in self.layout}
         self.graph = graph
         self.memories = [
-            Memory(self.layout if graph is None else graph.regions(memory, self.layout)) for memory in range(memories)
+            Memory(self.layout if graph is None else graph.regions(memory, self.layout))
+            for memory in metered(range(memories))
         ]
         byzantine_ids = {fault.process for fault in faults if isinstance(fault, Byzantine)}
         self.processes = [
             (ByzantineProcess if id in byzantine_ids else SimulatedProcess)(self, id, n, named, memories, seed, graph)
-            for id in range(n)
+            for id in metered(range(n))
         ]
-        boundary = Boundary(protocol.messages, self._copies)
+        self._byzantine_ids = byzantine_ids
+        self.boundary = boundary = Boundary(protocol.messages, self._copies)
         for process in self.processes:
             process.boundary = ByzantineBoundary(protocol.messages, self._copies) if process.byzantine else boundary
             process.steps_locally = protocol.steps_locally and graph is not None
@@ -131,30 +149,39 @@ class Kernel(Engine):
         self._last_awaited = self._last_lingering = 0
         self._timers: defaultdict[int, Timers] | None = defaultdict(Timers) if may_linger(protocol) else None
         self.shared_state = shared_state_of(protocol)  # recorded before the protocol's constructor runs
-        self._protocols = [create_protocol(protocol, process) for process in self.processes]
+        self._protocols = [create_protocol(protocol, self.processes[id]) for id in metered(range(n))]
         self._behaviours = create_byzantine_behaviours(self.world, protocol, self.processes, faults, seed)
         self._omega = SimulatedOmega(self, schedule, self.processes)
         self._faults = FaultInjector(self, self._omega, self.processes, faults)
+        # The values that each process that will restart has decided, by slot.
+        self._decided_by: dict[int, defaultdict[int, list[Value]]] = {}
         for fault in faults:
             if isinstance(fault, Restart) and fault.at >= self.now:
+                self._decided_by[fault.process] = defaultdict(list)
                 self.at(math.ceil(fault.at), FAULT, self._restart, fault)
 
-    def run(self, event_limit: int = EVENT_LIMIT, until_finished: bool = False) -> None:
+    def run(
+        self,
+        event_limit: int = EVENT_LIMIT,
+        until_finished: bool = False,
+        may_continue: Callable[[], bool] | None = None,
+    ) -> None:
         """Start every live process, and handle events until none is left or ``event_limit`` is reached.
 
         Args:
             until_finished: whether to stop once every live, correct process has finished, and the round no longer
                 lingers. For a limited number of events, what is then in flight still arrives.
+            may_continue: called after every `BATCH_EVENTS` events. If it returns False, the run stops.
         Raises:
             ProtocolError: the protocol broke a rule of the model.
         """
         self._begin()
-        heap = self._heap
-        events = 0
-        shared_state = self.shared_state
+        n = len(self.processes)
+        test_every = 1 if n <= MAX_CLOSELY_WATCHED_PROCESSES else n - n % BATCH_EVENTS
+        batch = min(test_every, BATCH_EVENTS) if until_finished else BATCH_EVENTS
         stop_at, is_lingering = event_limit, False
-        while heap and events < event_limit:
-            if until_finished:
+        while self._keys and (events := self.events) < event_limit:
+            if until_finished and events % test_every == 0:
                 # Both tests visit all processes only when they end their phase of the round.
                 were_finished = is_lingering or self.all_finished()
                 is_lingering = were_finished and self.lingers()
@@ -162,23 +189,39 @@ class Kernel(Engine):
                     stop_at = event_limit
                 else:
                     stop_at = min(stop_at, 2 * events + MIN_EVENTS_AFTER_FINISH)
-                    if events >= stop_at or not any(entry[2] in self._in_flight for entry in heap):
+                    if events >= stop_at or not self._has_events_in_flight():
                         break
+            if may_continue is not None and events % BATCH_EVENTS == 0 and not may_continue():
+                break
+            self.events += self._handle_events(min(batch, event_limit - events))
+        self.world.time = self.now
+
+    def _handle_events(self, count: int) -> int:
+        """Handle the next ``count`` events, or as many as there are, and return their number."""
+        keys, queues, shared_state = self._keys, self._queues, self.shared_state
+        for handled in range(count):
+            if not keys:
+                return handled
             if shared_state.is_sampling:
                 shared_state.sample()
-            key, _, handler, argument = heappop(heap)
+            queue = queues[keys[0]]
+            key, _, handler, argument = queue.popleft()
+            if not queue:
+                del queues[heappop(keys)]
             self.now = key >> 2
             handler(argument)
-            events += 1
-        self.events = events
-        self.world.time = self.now
+        return count
+
+    def _has_events_in_flight(self) -> bool:
+        return any(entry[2] in self._in_flight for queue in self._queues.values() for entry in queue)
 
     def _begin(self) -> None:
         """Schedule Omega's outputs, and start every live process."""
         self._omega.begin()
         if self.holds_starts:
             self._faults.begin_due_pauses()
-        for process in self.processes:
+        for id in self._metered(range(len(self.processes))):
+            process = self.processes[id]
             if process.held is not None:
                 process.held_starts.append((self._start, process))
             elif not process.crashed:
@@ -211,7 +254,7 @@ class Kernel(Engine):
     @property
     def quiescent(self) -> bool:
         """Whether no event is pending, so that nothing more can happen."""
-        return not self._heap
+        return not self._keys
 
     def undecided(self) -> list[SimulatedProcess]:
         """Return the live, correct processes that have not finished."""
@@ -276,7 +319,26 @@ class Kernel(Engine):
         used = {process.id: process.__dict__.get("signatures") for process in self.processes}
         return {id: (kept.made, kept.verified) for id, kept in used.items() if kept is not None}
 
+    def spent(self) -> list[Counts]:
+        """Return what each process that is not Byzantine has spent so far."""
+        signed = self.signatures()
+        return [
+            Counts(
+                process.sent,
+                process.sent_bytes,
+                process.issued,
+                signed[process.id][0] if process.id in signed else 0,
+                count_connections(process.id, process.accessed, self.graph),
+            )
+            for process in self.processes
+            if not process.byzantine
+        ]
+
     # Requests from processes
+
+    def processes_alive(self) -> int:
+        dead = self.world.dead_processes
+        return len(self.processes) - len(dead) - len(self._byzantine_ids - dead)
 
     def issue(self, process: SimulatedProcess, operation: Operation) -> None:
         if process.crashed:
@@ -298,14 +360,14 @@ class Kernel(Engine):
                     operation.argument,
                 )
             )
+        process.issued += 1
+        process.accessed.add(operation.memory)
         if local:
             self._step_locally(process, operation)
         else:
-            self._sequence += 1
+            self.sequence += 1
             delay = self._delay(process.id, operation.memory, self.now - self.start_time)
-            heappush(
-                self._heap, ((self.now + delay - head_start) << 2 | EFFECT, self._sequence, self._on_effect, operation)
-            )
+            self.push(((self.now + delay - head_start) << 2 | EFFECT, self.sequence, self._on_effect, operation))
         if process.crash_triggers:
             self._faults.count(process, OPERATION_NAMES[operation.kind], "operation")
 
@@ -329,18 +391,15 @@ class Kernel(Engine):
     def send(self, process: SimulatedProcess, to: int, message: Record, depth: int) -> None:
         if self.trace is not None:
             self.trace.append(Sent(self.now, process.id, to, message))
-        self._sequence += 1
-        delay = self._delay(process.id, -1 - to, self.now - self.start_time)
+        if message is not self._sized:
+            self._sized, self._size = message, message_size(message)
+        process.sent += 1
+        process.sent_bytes += self._size
+        self.sequence += 1
+        delay = self._fixed_delay or self._delay(process.id, -1 - to, self.now - self.start_time)
         if delay != LOST:
-            heappush(
-                self._heap,
-                (
-                    (self.now + delay) << 2 | DELIVERY,
-                    self._sequence,
-                    self._on_delivery,
-                    (process.id, to, message, depth),
-                ),
-            )
+            sent = process.id, to, message, depth
+            self.push(((self.now + delay) * 4 + DELIVERY, self.sequence, self._on_delivery, sent))
         if process.crash_triggers:
             self._faults.count(process, "send")
 
@@ -352,11 +411,13 @@ class Kernel(Engine):
 
     def decided(self, process: SimulatedProcess) -> None:
         decided = Decided(self.now, process.id, process.decision, process.decision_depth, process.slot)
-        earlier = [one for one in self.decisions if one.process == process.id] if process.restarts else ()
-        if any((one.value, one.slot) == (decided.value, decided.slot) for one in earlier):
-            return  # the process made the same decision before it restarted
+        if process.id in self._decided_by:
+            earlier = self._decided_by[process.id][decided.slot]
+            if decided.value in earlier:
+                return  # the process made the same decision before it restarted
+            earlier.append(decided.value)
         if not self.decisions:
-            self.signatures_at_decision = self.signatures()
+            self.spent_at_decision = self.spent()
         self.decisions.append(decided)
         if self.trace is not None:
             self.trace.append(decided)
@@ -365,13 +426,9 @@ class Kernel(Engine):
         self.at(self.now, FAULT, self._faults.crash, Crash(memory=memory, at=self.now))
 
     def await_change(self, process: SimulatedProcess, watch: Watch, change: Change) -> None:
-        if self.changes < 0:
-            self.changes = 0
-        if watch.seen < (self.changes if watch.memory is None else self._changed_at[watch.memory]):
-            watch.seen = self.changes
-            change.complete(None, 0)
-        else:
-            self._watching.append((process, watch, change))
+        if self._watches is None:
+            self._watches = Watches(len(self.memories))
+        self._watches.add(process, watch, change)
 
     # Event handlers
 
@@ -445,31 +502,21 @@ class Kernel(Engine):
                     response,
                 )
             )
-        if self.changes >= 0 and operation.kind not in READ_KINDS and response is not NAK:
-            self.changes += 1
-            self._changed_at[memory] = self.changes
-            waiting: list[tuple[SimulatedProcess, Watch, Change]] = []
-            for watching in self._watching:
-                if watching[1].memory in (None, memory):
-                    # A read of the process's own memory takes no delay and gets no head start, so it cannot account for
-                    # the delay of this write. Add that delay to the depth here.
-                    own = watching[0].steps_locally and watching[0].id == memory
-                    self.at(self.now, DELIVERY, self._changed, (watching, operation.depth + own))
-                else:
-                    waiting.append(watching)
-            self._watching = waiting
+        if self._watches is not None and operation.kind not in READ_KINDS and response is not NAK:
+            for watching in self._watches.record_change(memory):
+                # A read of the process's own memory takes no delay and gets no head start, so it cannot account for the
+                # delay of this write. Add that delay to the depth here.
+                own = watching[0].steps_locally and watching[0].id == memory
+                self.at(self.now, DELIVERY, self._changed, (watching, operation.depth + own))
         return response
 
     def _respond(self, operation: Operation, response: Any) -> None:
         process, memory = operation.process.id, operation.memory
         if self._faults.at_memories and not self._faults.response_arrives(operation):
             return
-        self._sequence += 1
+        self.sequence += 1
         delay = self._response_delay(process, memory, self.now - self.start_time)
-        heappush(
-            self._heap,
-            ((self.now + delay) << 2 | DELIVERY, self._sequence, self._on_response, (operation, response)),
-        )
+        self.push(((self.now + delay) << 2 | DELIVERY, self.sequence, self._on_response, (operation, response)))
 
     def _response(self, answered: tuple[Operation, Any]) -> None:
         operation, response = answered
@@ -514,7 +561,7 @@ class Kernel(Engine):
         sleep.complete(None, depth)
         process.run_ready()
 
-    def _changed(self, woken: tuple[tuple[SimulatedProcess, Watch, Change], int]) -> None:
+    def _changed(self, woken: tuple[Watching, int]) -> None:
         (process, watch, change), depth = woken
         if process.crashed:
             return
@@ -525,7 +572,8 @@ class Kernel(Engine):
         # is, so that the next wait reports the change.
         if change.abandoned:
             return
-        watch.seen = self.changes
+        assert self._watches is not None
+        watch.seen = self._watches.changes
         process.woken_at = self.now
         # Pass on the write's depth unchanged. The reads that follow add two delays, which is exact: one for the write
         # to take effect, and one for their response.

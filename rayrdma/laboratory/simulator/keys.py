@@ -20,16 +20,31 @@ class CachingSigner(Signer):
 
 
 class CachingVerifier(Verifier):
-    """A verifier that caches the result for each signer, statement and signature."""
+    """A verifier that caches the result for each signer, statement and signature, and derives keys on first use."""
+
+    def __init__(self, n: int) -> None:
+        super().__init__({})
+        self._n = n
 
     @lru_cache(maxsize=65_536)  # noqa: B019 - these live as long as the program
     def valid(self, signer: int, statement: bytes, signature: bytes) -> bool:
+        if signer not in self._keys and signer in range(self._n):
+            self._add_key(signer, _signer(int(signer)).public)
         return super().valid(signer, statement, signature)
 
 
+@lru_cache(maxsize=65_536)
+def _signer(process: int) -> Signer:
+    # Recorded runs contain signatures, so the ids that fit into two bytes must keep their keys.
+    seed = process.to_bytes(2, "little") * 16 if process < 1 << 16 else process.to_bytes(32, "little")
+    return CachingSigner(process, seed)
+
+
 @cache
-def identities(n: int) -> list[Identity]:
-    """Return the signing identities of ``n`` processes. Each key is derived from the process id."""
-    signers = [CachingSigner(process, bytes([process % 256, process // 256]) * 16) for process in range(n)]
-    verifier = CachingVerifier({signer.process: signer.public for signer in signers})
-    return [Identity(signer, verifier) for signer in signers]
+def _verifier(n: int) -> Verifier:
+    return CachingVerifier(n)
+
+
+def identity(process: int, n: int) -> Identity:
+    """Return the signing identity of one of ``n`` processes. Its key is derived from its id."""
+    return Identity(_signer(process), _verifier(n))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Sequence
 
 from rayrdma.laboratory.faults.network import Network
@@ -28,6 +29,10 @@ class SimulatedOmega:
         self._processes = processes
         self._accurate = False
         self.network = Network()
+        # Processes on the same sides of all partitions form a group, and get the same leader.
+        self._groups: list[deque[SimulatedProcess]] = []
+        self._group_of: list[int] = []
+        self._leaders: list[int | None] = []  # the leader that each group was last given
 
     def begin(self) -> None:
         """Schedule the leader changes that the schedule specifies, and the time at which Omega stabilises."""
@@ -54,11 +59,34 @@ class SimulatedOmega:
     def stabilise(self, _: None) -> None:
         """Make Omega accurate from now on, and send every process its correct leader."""
         self._accurate = True
-        up = [process.id for process in self._processes if not process.crashed and process.held is None]
+        if not self._groups:
+            self._form_groups()
+        up = sorted(first for group in self._groups if (first := _first_up(group)) is not None)
+        if not up:
+            return
+        leaders = [self._leader_of(group, up) for group in self._groups]
+        if leaders != self._leaders:  # most faults change no leader, and must not cost a visit to every process
+            self._leaders = leaders
+            for number, group in enumerate(self._group_of):
+                leader = leaders[group]
+                self._set_leader(number, number if leader is None else leader)
+
+    def _form_groups(self) -> None:
+        numbers: dict[tuple[int | None, ...], int] = {}
         for process in self._processes:
-            if up:
-                leader = self.network.leader(process.id, up, self._timeline.now) if self.network else up[0]
-                self._set_leader(process.id, leader)
+            sides = self.network.sides_of(f"p{process.id}") if self.network else ()
+            if sides not in numbers:
+                numbers[sides] = len(self._groups)
+                self._groups.append(deque())
+            self._groups[numbers[sides]].append(process)
+            self._group_of.append(numbers[sides])
+
+    def _leader_of(self, group: deque[SimulatedProcess], up: Sequence[int]) -> int | None:
+        """Return the first of the processes ``up`` that a group can receive from, or None if there is none."""
+        if not (self.network and group):
+            return up[0]
+        leader = self.network.leader(group[0].id, up, self._timeline.now)
+        return leader if leader in up else None
 
     def _look(self, _: None) -> None:
         if self._accurate:
@@ -74,3 +102,10 @@ class SimulatedOmega:
         if process.held is None:
             process._omega_changed()
             process.run_ready()
+
+
+def _first_up(group: deque[SimulatedProcess]) -> int | None:
+    """Return the first process of a group that is neither crashed nor paused. Drop the crashed ones at its front."""
+    while group and group[0].crashed:
+        group.popleft()
+    return next((process.id for process in group if not process.crashed and process.held is None), None)

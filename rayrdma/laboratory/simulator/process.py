@@ -16,7 +16,7 @@ from rayrdma.model.signatures import Signatures
 from rayrdma.model.trace import Noted, Refused
 from rayrdma.model.waits import Change, Sleep, Watch
 
-from .keys import identities
+from .keys import identity
 from .world import VirtualClock
 
 
@@ -39,6 +39,10 @@ class Engine(VirtualClock, ABC):
         """Send a message from ``process`` to the process with id ``to``."""
 
     @abstractmethod
+    def processes_alive(self) -> int:
+        """Return the number of correct processes that have not crashed."""
+
+    @abstractmethod
     def start_timer(self, process: SimulatedProcess, sleep: Sleep, duration: float) -> None:
         """Schedule ``sleep`` to complete after ``duration`` by the process's clock."""
 
@@ -56,7 +60,17 @@ class Engine(VirtualClock, ABC):
 
 
 class SimulatedProcess(Process):
-    """A process whose operations are events of a kernel."""
+    """A process whose operations are events of a kernel.
+
+    Attributes:
+        sent, sent_bytes, issued: the numbers of its messages, of their bytes and of its memory operations.
+        accessed: the memories on which it has issued an operation.
+    """
+
+    __slots__ = (
+        "__weakref__", "_kernel", "accessed", "crash_triggers", "crashed", "held", "held_starts", "issued", "omega",
+        "sent", "sent_bytes", "woken_at",
+    )  # fmt: skip
 
     byzantine = False
 
@@ -78,6 +92,8 @@ class SimulatedProcess(Process):
         self.held_starts: list[tuple[Any, Any]] = []  # its first step and restarts, which precede the held events
         self.crash_triggers: list[tuple[After, Crash]] = []
         self.omega = 0
+        self.sent = self.sent_bytes = self.issued = 0
+        self.accessed: set[int] = set()
         # The current time while a memory change is waking this process, otherwise -1. A real process would poll
         # continuously, so the reads that it issues on waking count as already in flight.
         self.woken_at = -1
@@ -90,7 +106,7 @@ class SimulatedProcess(Process):
         return memory not in world.dead_memories and (self.id, memory) not in world.deaf
 
     def processes_alive(self) -> int:
-        return sum(not (process.crashed or process.byzantine) for process in self._kernel.processes)
+        return self._kernel.processes_alive()
 
     def release(self, memory: int) -> None:
         self._kernel.release(memory)
@@ -106,7 +122,7 @@ class SimulatedProcess(Process):
         self._kernel.start_timer(self, sleep, duration)
 
     def _make_signatures(self) -> Signatures:
-        return identities(self.n)[self.id].signatures(self._kernel.instance)
+        return identity(self.id, self.n).signatures(self._kernel.instance)
 
     def _await_change(self, watch: Watch, change: Change) -> None:
         self._kernel.await_change(self, watch, change)

@@ -14,7 +14,8 @@ A run is fully described by its list of choices. They are small numbers, mostly 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from heapq import heappop
+from functools import partial
+from heapq import heappop, heappush
 from typing import Any
 
 from rayrdma.laboratory.inputs.event_limit import EVENT_LIMIT
@@ -22,9 +23,8 @@ from rayrdma.model.protocol import Protocol
 
 from .kernel import Kernel
 from .schedule import Constant, OmegaOutput
+from .world import Entry as Entry
 
-Entry = tuple[int, int, Any, Any]
-"""A pending event: (4 x due time + rank, sequence number, handler, the handler's argument)."""
 Chooser = Callable[[Sequence[Entry]], int]
 """A function that takes the sorted pending events and returns the position of the one to handle next."""
 
@@ -53,6 +53,16 @@ class Stepper(Kernel):
     numbers: list[int]
     event_limit: int
 
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        # A chooser may pick any event, so they all wait in one heap instead of the calendar.
+        self._heap = sorted(entry for queue in self._queues.values() for entry in queue)
+        self.push = partial(heappush, self._heap)
+
+    @property
+    def quiescent(self) -> bool:
+        return not self._heap
+
     def run_with_chooser(self, choose: Chooser, event_limit: int = EVENT_LIMIT) -> None:
         """Run the protocol, calling ``choose`` to pick each next event.
 
@@ -73,9 +83,9 @@ class Stepper(Kernel):
                 if choose is choose_first:  # fast path: popping the heap needs no sorting
                     key, number, handler, argument = heappop(pending)
                 else:
-                    if self._sequence != sorted_until:  # new events were pushed since the last sort
+                    if self.sequence != sorted_until:  # new events were pushed since the last sort
                         pending.sort()  # a sorted list is a valid heap, so heappush keeps working
-                        sorted_until = self._sequence
+                        sorted_until = self.sequence
                     # Ask even if only one event is pending, because choosers count their calls.
                     choice = choose(pending)
                     key, number, handler, argument = pending.pop(choice)

@@ -28,7 +28,9 @@ from rayrdma.model.errors import NotGivingWay
 from rayrdma.model.source_location import Line, is_protocol_frame, protocol_source_location
 from rayrdma.model.tasks import Task
 
+from .faults import FaultInjector
 from .kernel import Kernel
+from .omega import SimulatedOmega
 from .stepper import Stepper
 
 P = ParamSpec("P")
@@ -40,7 +42,21 @@ MAX_EVENTS_PER_STEP = 500_000
 """The maximum number of events that one step may schedule. More would exhaust RAM before the step times out."""
 CHECK_TIMEOUT_S = 30.0
 """The time in seconds that a user-defined check may take on one run."""
-_ENGINE = {each.__code__ for each in (Kernel.run, Stepper.run_with_chooser, Kernel._begin, Kernel.close, call_check)}
+EVENTS_PER_CHECK_TIMEOUT = 1_000_000
+"""A check gets that time again for each so many events of the trace."""
+# One event of Omega wakes all processes, and the end of a pause delivers all held events, so each of those is a step.
+_ENGINE = {
+    each.__code__
+    for each in (
+        Kernel._handle_events,
+        Stepper.run_with_chooser,
+        Kernel._begin,
+        Kernel.close,
+        SimulatedOmega.stabilise,
+        FaultInjector.resume,
+        call_check,
+    )
+}
 _TASK = {method.__code__ for method in (Task.step, Task.fence)}
 
 
@@ -106,14 +122,18 @@ class Watchdog:
             return
         step = lines[0][0]
         assert step.f_back is not None
-        scheduled = getattr(step.f_back.f_locals.get("self"), "_sequence", 0)
+        engine = step.f_back.f_locals.get("self")
+        scheduled = getattr(getattr(engine, "_timeline", engine), "sequence", 0)
         if step is not self._step:
             self._step, self._samples, self._scheduled_at_start = step, 0, scheduled
             return
         self._samples += 1
         seconds = self._samples * STEP_TIMEOUT_S / SAMPLES_PER_TIMEOUT
         if step.f_back.f_code is call_check.__code__:
-            if seconds >= CHECK_TIMEOUT_S and any(map(is_protocol_frame, lines)):
+            events = len(vars(step.f_back.f_locals["observation"])["trace"] or ())  # the attribute may be guarded
+            if seconds >= CHECK_TIMEOUT_S * (1 + events // EVENTS_PER_CHECK_TIMEOUT) and any(
+                map(is_protocol_frame, lines)
+            ):
                 raise _Stuck(
                     f"the check {step.f_code.co_name} has not returned after {seconds:.3g} s "
                     f"({protocol_source_location(lines)})"

@@ -1,10 +1,12 @@
-"""Virtual time: the heap of pending events, the trace, and the state that carries over between runs.
+"""Virtual time: the calendar of pending events, the trace, and the state that carries over between runs.
 
 Time is counted in *delays*, the usual time that one message takes. An *instance* is one run of a protocol.
 """
 
 from __future__ import annotations
 
+from collections import deque
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from heapq import heappush
 from typing import Any
@@ -15,6 +17,8 @@ from rayrdma.model.trace import Event
 
 FAULT, EFFECT, DELIVERY = 0, 1, 2
 """Event ranks. Among events at the same time, the lower rank is handled first."""
+Entry = tuple[int, int, Any, Any]
+"""A pending event: (4 x due time + rank, sequence number, handler, the handler's argument)."""
 
 
 @dataclass
@@ -42,20 +46,38 @@ class World:
 class VirtualClock:
     """The virtual time and the pending events of one run.
 
+    The events wait in a *calendar*, which has a first-in, first-out queue for each key, and a heap of those keys. That
+    is the order of a heap of entries, but an event costs the same however many are pending.
+
     Attributes:
         world: the state that this run shares with earlier and later instances.
         now: the current time, in delays.
-        trace: the events recorded so far, or None if tracing is off.
+        trace: the recorded events that nobody has taken away, or None if tracing is off.
+        sequence: the sequence number of the latest event.
+        push: adds a pending event.
     """
+
+    # Use slots, because CPython's lookups are slow on an object with more than 30 entries in its __dict__.
+    __slots__ = ("_keys", "_queues", "now", "push", "sequence", "trace", "world")
 
     def __init__(self, world: World, trace: bool) -> None:
         self.world = world
         self.now = world.time
         self.trace: list[Event] | None = [] if trace else None
-        self._heap: list[tuple[int, int, Any, Any]] = []
-        self._sequence = 0
+        self.sequence = 0
+        self._queues: dict[int, deque[Entry]] = {}  # none of them is empty
+        self._keys: list[int] = []
+        self.push: Callable[[Entry], None] = self._enqueue
+
+    def _enqueue(self, entry: Entry) -> None:
+        key = entry[0]
+        if key in self._queues:
+            self._queues[key].append(entry)
+        else:
+            self._queues[key] = deque((entry,))
+            heappush(self._keys, key)
 
     def at(self, time: int, rank: int, handler: Any, argument: Any) -> None:
         """Schedule the call ``handler(argument)`` for ``time``, or for now if that time has passed."""
-        self._sequence += 1
-        heappush(self._heap, (max(time, self.now) << 2 | rank, self._sequence, handler, argument))
+        self.sequence += 1
+        self.push((max(time, self.now) << 2 | rank, self.sequence, handler, argument))

@@ -23,7 +23,7 @@ MUTANTS = {
         lambda protocol, has_returned: protocol.process.restarts or has_finished(protocol, has_returned),
     ),
     "a round that goes on never ends": ("rayrdma.laboratory.checks.ending.ends_when_finished", lambda protocol: False),
-    "every fault has struck": ("rayrdma.laboratory.simulator.engine.fault_had_effect", lambda fault, kernel: True),
+    "every fault has struck": ("rayrdma.laboratory.simulator.effects.fault_had_effect", lambda *_: True),
     "the order of keys counts": ("rayrdma.model.consensus.same_value", lambda one, other: repr(one) == repr(other)),
     "slots need not overlap": ("rayrdma.laboratory.checks.registry.uncompared_decisions", lambda observation: ""),
 }

@@ -28,9 +28,10 @@ from rayrdma.laboratory.faults.misfit import BehaviourFailed, BehaviourMisfit
 from rayrdma.laboratory.faults.plan import Crash, Fault, LostCompletion
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.laboratory.log_harness.replicated_log import ReplicatedLog
+from rayrdma.laboratory.simulator.effects import without_effect
 from rayrdma.laboratory.simulator.engine import Choices, create_kernel, has_pauses
 from rayrdma.laboratory.simulator.process import SimulatedProcess
-from rayrdma.laboratory.simulator.run import fault_had_effect, observe, round_is_over
+from rayrdma.laboratory.simulator.run import observe, round_is_over
 from rayrdma.laboratory.simulator.schedule import OmegaOutput, Schedule
 from rayrdma.laboratory.simulator.stepper import Chooser, ReplayChoices, ScriptedOmega, Stepper, choose_first
 from rayrdma.laboratory.simulator.watchdog import Watchdog
@@ -173,9 +174,12 @@ class Case:
                 failure = error
             observation, wrong = None, [Violation(PROTOCOL_ERROR_CHECK, str(error))]
         ended = ended and observation is not None
-        choices, has_struck = tuple(stepper.choices), partial(fault_had_effect, kernel=stepper)
+        choices, has_struck = tuple(stepper.choices), partial(self._has_struck, stepper)
         outcome = observation, tuple(wrong), goals, ended, misfit, failure, unchecked
         return CaseResult(choices, stepper.numbers, *outcome, has_struck, lingers)
+
+    def _has_struck(self, stepper: Stepper, fault: Fault) -> bool:
+        return fault not in without_effect(self.scenario.faults, stepper)
 
     def _find_violations(self, stepper: Stepper, observation: Observation, checked: list[Checked]) -> list[Violation]:
         wrong = [each.violation for each in checked if each.violation is not None]

@@ -11,7 +11,7 @@ from heapq import merge
 from typing import Any
 
 from rayrdma.laboratory.inputs.scenario import Scenario
-from rayrdma.laboratory.simulator.keys import identities
+from rayrdma.laboratory.simulator.keys import identity
 from rayrdma.model.boundary import Boundary, ByzantineBoundary
 from rayrdma.model.operations import Operation
 from rayrdma.model.process import Process
@@ -154,7 +154,7 @@ class LocalProcess(Process):
         self._changes.append(change)
 
     def _make_signatures(self) -> Signatures:
-        return identities(self.n)[self.id].signatures(0)
+        return identity(self.id, self.n).signatures(0)
 
     def note(self, what: str, value: Any) -> None:
         if not self.byzantine:

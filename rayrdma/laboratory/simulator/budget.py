@@ -1,0 +1,126 @@
+"""The memory budget of a simulated run, in measured bytes.
+
+A count of events says little about memory, because a value may have one byte or millions, and a protocol has state of
+its own. A run therefore measures how much its Python process has grown, and compares that with what is still free.
+"""
+
+from __future__ import annotations
+
+import gc
+import resource
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from time import monotonic
+
+from rayrdma.clusters.capacity import NotEnoughMemory, bytes_available, format_byte_count, private_bytes
+from rayrdma.laboratory.inputs.event_limit import RUN_SHARE
+
+MEASURE_INTERVAL_S = 0.02
+"""The time between two measurements. Nothing allocates more than about 50 MB in that time."""
+LIMIT_INTERVAL_S = 0.25
+"""The time between two readings of the free memory, which take a dozen files, while a run is far from its limit."""
+NEGLIGIBLE_BYTES = 16 * 2**20
+"""A run that has grown by less is never stopped, because that would free nothing."""
+SAMPLE_BYTES = 2**30
+"""The cost of the first processes predicts that of the others once they have taken this much, or a quarter of the
+budget. A smaller sample could consist of a few servers that cost more than their clients."""
+GROWTH_AFTER_START, MIN_BYTES_PER_PROCESS = 4, 48_000
+"""For the size that a refusal advises: how many times its start a whole run takes, and what it takes besides."""
+MIN_YOUNG_OBJECTS, YOUNG_OBJECTS_PER_PROCESS = 100_000, 150
+"""The number of new objects at which the garbage collector runs. Python's default is at most 2,000."""
+
+
+class MemoryBudget:
+    """The memory that one run may take: `RUN_SHARE` of what it has taken and what is free.
+
+    The rest is left for the checks and the result. The free memory is measured again and again, so runs that share a
+    node do not each count on the same bytes.
+
+    Attributes:
+        used, limit: the bytes that the run had taken and could take, at the last measurement.
+    """
+
+    def __init__(self) -> None:
+        self._resident_at_start = _resident_bytes()
+        self._measure_at = self._limit_at = monotonic() + MEASURE_INTERVAL_S
+        self.used, self.limit = 0, sys.maxsize
+
+    def is_spent(self) -> bool:
+        """Return whether the run has outgrown the budget. This is cheap enough to ask every few events."""
+        self._measure_if_due()
+        return self.used > self.limit
+
+    def describe(self) -> str:
+        """Return why a run whose budget is spent cannot continue."""
+        return (
+            f"the run had taken {format_byte_count(self.used)}, which is {RUN_SHARE:.0%} of the available memory; "
+            "use fewer processes, or a node with more memory"
+        )
+
+    def metered(self, parties: range) -> Iterator[int]:
+        """Yield the ids of the processes or memories for a loop that creates or starts them.
+
+        Raises:
+            NotEnoughMemory: at the rate so far, the loop would outgrow the budget.
+        """
+        before = self.used
+        for done in parties:
+            if self._measure_if_due() and done:
+                taken = self.used - before
+                needed = before + taken * len(parties) // done
+                if needed > self.limit and (self.used > self.limit or taken > min(SAMPLE_BYTES, self.limit // 4)):
+                    raise NotEnoughMemory(self._describe_refusal(len(parties), needed))
+            yield done
+
+    def _describe_refusal(self, n: int, needed: int) -> str:
+        fitting = max(1, self.limit // (GROWTH_AFTER_START * needed // n + MIN_BYTES_PER_PROCESS))
+        rounded = int(float(f"{fitting:.2g}"))
+        return (
+            f"starting {n:,} processes would take about {format_byte_count(needed)}, but the run may take only "
+            f"{format_byte_count(self.limit)}; use about {rounded:,} processes (--processes {rounded})"
+        )
+
+    def _measure_if_due(self) -> bool:
+        if (now := monotonic()) < self._measure_at:
+            return False
+        self._measure_at = now + MEASURE_INTERVAL_S
+        self.used = _resident_bytes() - self._resident_at_start
+        is_near_limit = self.limit == sys.maxsize or 2 * self.used > self.limit
+        if self.used > NEGLIGIBLE_BYTES and (is_near_limit or now > self._limit_at):
+            self._limit_at = now + LIMIT_INTERVAL_S
+            self.limit = int(RUN_SHARE * (self.used + _free_bytes()))
+        return True
+
+
+def _resident_bytes() -> int:
+    try:
+        return private_bytes()
+    except OSError:  # macOS has no /proc, and reports the peak in bytes
+        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+
+
+def _free_bytes() -> int:
+    """Return the bytes that this process can still allocate, also under ``ulimit -v`` and ``ulimit -d``."""
+    free = bytes_available()
+    for kind, field in (resource.RLIMIT_AS, 0), (resource.RLIMIT_DATA, 5):
+        if (cap := resource.getrlimit(kind)[0]) != resource.RLIM_INFINITY:
+            with suppress(OSError):
+                pages = int(Path("/proc/self/statm").read_text(encoding="ascii").split()[field])
+                free = min(free, cap - pages * resource.getpagesize())
+    return free
+
+
+@contextmanager
+def rare_collections(n: int) -> Iterator[None]:
+    """Run the garbage collector less often, because it would spend most of a run visiting its ``n`` processes."""
+    young, *older = gc.get_threshold()
+    if not 0 < young < MIN_YOUNG_OBJECTS:  # the collector is off, or another run has raised the threshold
+        yield
+        return
+    gc.set_threshold(max(MIN_YOUNG_OBJECTS, YOUNG_OBJECTS_PER_PROCESS * n), *older)
+    try:
+        yield
+    finally:
+        gc.set_threshold(young, *older)
