@@ -15,8 +15,9 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from heapq import heappop, heappush
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Protocol
 
 import msgspec
 
@@ -104,8 +105,7 @@ MAX_MESSAGES_PER_STEP = 100
 """The maximum number of messages that one step receives before it runs the ready tasks, so that the tasks can handle
 the requests as a batch. A step runs them earlier if a task is waiting for a message.
 """
-T = TypeVar("T", Sleep, Change)
-DUE = itemgetter(0)
+DUE, NUMBER = itemgetter(0), itemgetter(1)
 
 
 class CrashCountdown:
@@ -145,7 +145,10 @@ class LiveProcess(Process):
         refusals: how many times the process rejected another process's data as invalid.
         instead: the Byzantine behaviour that runs instead of the protocol, or None if the process is correct.
         accessed: the list to which the memories of each issued operation are added, or None if nobody counts them.
+        polls_remote_memories_rarely: whether `REMOTE_POLL_INTERVAL_S` applies. Its reason holds only for a replica.
     """
+
+    polls_remote_memories_rarely: ClassVar[bool] = True
 
     __slots__ = (
         "_acked",
@@ -168,6 +171,7 @@ class LiveProcess(Process):
         "_postponed",
         "_seen_leader",
         "_timers",
+        "_timers_started",
         "accessed",
         "decided_ns",
         "epoch_ns",
@@ -229,7 +233,9 @@ class LiveProcess(Process):
         self.steps = 0
         self.instead: Behaviour | None = None
         self.accessed: list[Collection[int]] | None = None
-        self._timers: list[tuple[float, Sleep, int]] = []
+        # A heap, so that a step does not visit the timers that are not due. Most timeouts are abandoned long before.
+        self._timers: list[tuple[float, int, Sleep, int]] = []
+        self._timers_started = 0
         self._pollers: list[tuple[float, Change, int]] = []
         self._poll_requested = False  # whether every watching task must poll in the next step, even if it is not due
         self._pause, self._longest_pause = pause, max(pause, MAX_POLL_INTERVAL_S)
@@ -356,7 +362,9 @@ class LiveProcess(Process):
         self._crash_countdown.count("send")
 
     def _start_timer(self, sleep: Sleep, duration: float) -> None:
-        self._timers.append((time.monotonic() + duration * SECONDS_PER_MS, sleep, self.current.depth))
+        self._timers_started += 1
+        due = time.monotonic() + duration * SECONDS_PER_MS
+        heappush(self._timers, (due, self._timers_started, sleep, self.current.depth))
 
     def _make_signatures(self) -> Signatures:
         return self._identity.signatures(self.instance)
@@ -366,7 +374,8 @@ class LiveProcess(Process):
             watch.seen, watch.looks = self._changes, 0
         watch.looks += 1
         pause = min(watch.looks * self._pause, self._longest_pause)
-        if watch.memory is not None and self._connections[watch.memory].transport == TCP:
+        memory = watch.memory
+        if self.polls_remote_memories_rarely and memory is not None and self._connections[memory].transport == TCP:
             pause = REMOTE_POLL_INTERVAL_S
         due = time.monotonic() + pause
         self._pollers.append((due, change, self.current.depth))
@@ -412,13 +421,11 @@ class LiveProcess(Process):
             happened = True
             self._take_message(envelope.sender, envelope.payload, envelope.depth)
         if self._timers:
-            self._timers, fired = self._fire_due_timers(self._timers)
-            happened |= fired
+            happened |= self._fire_due_timers()
         if self._poll_requested:
             self._poll_requested, self._pollers = False, [(0.0, change, depth) for _, change, depth in self._pollers]
         if self._pollers:
-            self._pollers, fired = self._fire_due_timers(self._pollers)
-            happened |= fired
+            happened |= self._fire_due_pollers()
         leader = self._omega.leader
         if leader != self._seen_leader:
             self._seen_leader = leader
@@ -440,11 +447,16 @@ class LiveProcess(Process):
         for memory in self._pending:
             if self._must_poll(self._connections[memory]):
                 return 0.0
-        first = 0.0 if self._poll_requested and self._pollers else math.inf
-        for waiting in self._timers, self._pollers:
-            for due, _, _ in waiting:
-                first = min(first, due)
+        first = 0.0 if self._poll_requested and self._pollers else self.next_timer
         return max(0.0, first - time.monotonic())
+
+    @property
+    def next_timer(self) -> float:
+        """The monotonic time at which the first timer or poll is due, or infinity."""
+        first = self._timers[0][0] if self._timers else math.inf
+        for due, _, _ in self._pollers:
+            first = min(first, due)
+        return first
 
     def _must_poll(self, connection: Connection) -> bool:
         # Shared memory responds at once, or it has crashed and never will. A TCP response makes a socket readable,
@@ -497,12 +509,23 @@ class LiveProcess(Process):
             self.run_ready()
         self._deliver(sender, message, depth)
 
-    def _fire_due_timers(self, timers: list[tuple[float, T, int]]) -> tuple[list[tuple[float, T, int]], bool]:
-        """Complete the timers that are due. Return the remaining timers, and whether any was due."""
-        now = time.monotonic()
-        if min(timers, key=DUE)[0] > now:  # fast path: in most steps no timer is due
-            return timers, False
-        due = [timer for timer in timers if timer[0] <= now]
-        for _, waiter, depth in due:
-            waiter.complete(None, depth)
-        return [timer for timer in timers if timer[0] > now], True
+    def _fire_due_timers(self) -> bool:
+        """Complete the timers that are due, in the order in which they were started. Return whether any was due."""
+        now, due = time.monotonic(), []
+        while self._timers and self._timers[0][0] <= now:
+            due.append(heappop(self._timers))
+        due.sort(key=NUMBER)
+        for _, _, sleep, depth in due:
+            sleep.complete(None, depth)
+        return bool(due)
+
+    def _fire_due_pollers(self) -> bool:
+        """Let the watching tasks poll if that is due. Return whether it was for any."""
+        now, pollers = time.monotonic(), self._pollers
+        if min(pollers, key=DUE)[0] > now:  # fast path: in most steps no poll is due
+            return False
+        for due, change, depth in pollers:
+            if due <= now:
+                change.complete(None, depth)
+        self._pollers = [poller for poller in pollers if poller[0] > now]
+        return True

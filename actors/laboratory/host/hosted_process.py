@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import time
 from collections import defaultdict
 from collections.abc import Collection, Container, Iterator
@@ -16,7 +15,7 @@ from rayrdma.actors.laboratory.by_value import dump_result
 from rayrdma.actors.laboratory.host.router import Mailbox
 from rayrdma.actors.laboratory.reports import InstanceReport, TimedDecision
 from rayrdma.actors.laboratory.tracing.event_log import EventLog, Recorder
-from rayrdma.actors.process.live_process import DUE, MAX_MESSAGES_PER_STEP, LiveProcess
+from rayrdma.actors.process.live_process import MAX_MESSAGES_PER_STEP, LiveProcess
 from rayrdma.laboratory.checks.ending import may_linger
 from rayrdma.laboratory.checks.observation import Holdup
 from rayrdma.laboratory.faults.plan import Restart
@@ -42,6 +41,8 @@ class HostedProcess(LiveProcess):
     ``value`` is its input, ``recorder`` is None unless the run is traced, and other arguments are those of
     `LiveProcess`.
     """
+
+    polls_remote_memories_rarely = False
 
     def __init__(self, *args: Any, value: Value, mailbox: Mailbox, recorder: Recorder | None, **kwargs: Any) -> None:
         self._recorder = recorder
@@ -183,12 +184,6 @@ class HostedProcess(LiveProcess):
         return payload  # type: ignore[no-any-return]  # the router has decoded it
 
     @property
-    def next_timer(self) -> float:
-        """The monotonic time at which the process's first timer is due, or infinity."""
-        timers = [*self._timers, *self._pollers]
-        return min(map(DUE, timers)) if timers else math.inf
-
-    @property
     def activity(self) -> int:
         """A count of the process's messages, changes of memories, notes, timers, decisions and restarts."""
         return self.mailbox.delivered + self.mailbox.ledger.messages + self._changes + self._acts
@@ -201,7 +196,7 @@ class HostedProcess(LiveProcess):
     @property
     def is_expecting(self) -> bool:
         """Whether the process has a step ahead that needs no message and no change of a memory."""
-        has_timer = any(sleep.waiter is not None for _, sleep, _ in self._timers)
+        has_timer = any(sleep.waiter is not None for _, _, sleep, _ in self._timers)
         return not self.has_exited and (has_timer or self._is_paused or bool(self.mailbox.envelopes))
 
     def is_idle(self, dead_memories: Container[int]) -> bool:
