@@ -69,7 +69,7 @@ class ScalingConfig:
             protocol needs to tolerate one fault, usually 3.
         memories: the number of memories. If None, 3, or 0 for a protocol that needs none.
         processes_per_actor: the number of processes that share a Ray actor. If None, each process gets its own actor,
-            up to 16 processes. Above that, each node has about one actor per core.
+            up to 7 processes. Above that, each node has about one actor per core.
         address: the address of a Ray cluster. If None, use the running cluster, or start one on this host.
         machines: the number of nodes, named node0, node1 and so on. Processes and memories are assigned to them
             round-robin. If None, all nodes on Ray, and one in the simulator.

@@ -69,11 +69,30 @@ def test_wrong_usage_is_one_line(capsys, options, text):
 def test_the_cores_decide_the_actors_but_not_the_nodes(n, cores):
     placement = Placement.of(n, n, len(cores), None, graph=True)
     processes, memories = placement.actors(cores)
-    assert processes == memories
     for node, parties in enumerate(placement.parties()):
-        groups = [group.members for group in processes if group.machine == node]
-        assert [f"p{member}" for members in groups for member in members] == parties[: len(parties) // 2]
-        assert len(groups) <= max(1, cores[node]) if n > 16 else len(groups) == len(parties) // 2
+        for letter, actors in ("p", processes), ("m", memories):
+            groups = [group.members for group in actors if group.machine == node]
+            names = [f"{letter}{member}" for members in groups for member in members]
+            assert sorted(names) == sorted(party for party in parties if party[0] == letter)
+            assert len(groups) == len(names) if letter == "p" and n < 8 else len(groups) <= max(1, cores[node])
+
+
+@pytest.mark.parametrize(
+    ("n", "memories", "cores", "faulty", "actors"),
+    [
+        (3, 3, 2, (), (3, 3)),
+        (7, None, 2, (), (7, 1)),
+        (7, None, 2, (4,), (7, 2)),
+        (16, None, 2, (), (2, 2)),
+        (16, None, 64, (), (16, 2)),
+        (16, None, 2, (0, 5), (4, 3)),
+        (17, None, 2, (0, 5), (2, 2)),
+    ],
+)
+def test_a_party_has_its_own_actor_in_a_small_run_or_for_a_fault(n, memories, cores, faulty, actors):
+    groups = Placement.of(n, memories or n, 1, None, graph=memories is None).actors([cores], faulty, faulty)
+    assert tuple(map(len, groups)) == actors
+    assert all(([member], 0) in each for each in groups for member in faulty) == (n <= 16)
 
 
 def test_a_thousand_processes_use_every_core():
