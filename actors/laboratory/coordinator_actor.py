@@ -24,6 +24,7 @@ from ray.exceptions import GetTimeoutError, RayActorError
 from rayrdma.actors.laboratory.injector import FaultInjector
 from rayrdma.actors.laboratory.node_monitor import NodeMonitor
 from rayrdma.actors.laboratory.observing import NOT_TRACED, RoundRecord
+from rayrdma.actors.laboratory.participant_actor import collect_garbage_rarely
 from rayrdma.actors.laboratory.participants import Participant, Participants, get_setup_results
 from rayrdma.actors.laboratory.round_monitor import REPORT_GRACE_S, STATUS_INTERVAL_S, RoundMonitor
 from rayrdma.actors.laboratory.wiring import ActorTrace, Wiring
@@ -50,6 +51,7 @@ class CoordinatorHost:
         self._reaper, self._claim = Reaper(directory), claim(Path(directory), os.getpid())
         self._wiring = wiring
         self._scenario = wiring.scenario
+        collect_garbage_rarely(self._scenario.n)
         self._network = Network(self._scenario.faults)
         self._participants = Participants(replace(wiring, folder=directory), nodes)
         self._node_monitor = NodeMonitor(nodes)

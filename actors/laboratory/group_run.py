@@ -1,7 +1,7 @@
 """Run a protocol once among the members of a group, which are the caller's own actors on one host.
 
 There is no coordinator. The members find each other through files in a shared directory. The protocol's *memories*, the
-registers that the members share, are shared-memory segments in that directory.
+registers that the members share, are in a shared-memory file in that directory.
 """
 
 from __future__ import annotations
@@ -17,16 +17,15 @@ from dataclasses import replace
 from pathlib import Path
 
 from rayrdma.actors.laboratory.host.process_group import ProcessGroup
+from rayrdma.actors.laboratory.memory_layout import MemoryLayout
 from rayrdma.actors.laboratory.reports import Progress
-from rayrdma.actors.laboratory.wiring import Peer, Wiring
+from rayrdma.actors.laboratory.wiring import FIRST_INSTANCE, Peer, Wiring
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Value
-from rayrdma.transports.shm import Segment
+from rayrdma.transports.shm import Arena
 
-INSTANCE = 1
-"""The protocol instance number. It is always 1 because every run creates its own memories."""
 FILE_POLL_INTERVAL_S = 0.002
 """Seconds between polls for the files that other members publish in the run's directory."""
 
@@ -45,7 +44,7 @@ class GroupRun:
 
     def __init__(self, place: Path, n: int, memories: int, rank: int, protocol: type[Protocol], name: str) -> None:
         self._protocol, self._name = protocol, name
-        self._n, self._memories, self._rank = n, memories, rank
+        self._n, self._memories, self._rank = n, range(memories), rank
         self._folder = place / f"run-{hashlib.blake2b(f'{protocol.name}/{name}'.encode(), digest_size=8).hexdigest()}"
 
     def decide(self, value: Value, timeout: float) -> Value:
@@ -59,7 +58,7 @@ class GroupRun:
             EnvironmentProblem: there is no decision after ``timeout`` seconds.
         """
         deadline = time.monotonic() + timeout
-        wiring = Wiring.of(Scenario(self._protocol, (value,) * self._n, self._memories), str(self._folder))
+        wiring = Wiring.of(Scenario(self._protocol, (value,) * self._n, len(self._memories)), str(self._folder))
         wiring = replace(wiring, trace_limit=0)  # a member sees too little of a run to check it
         self._create_memories(wiring)
         if not self._publish("began", b""):
@@ -80,7 +79,9 @@ class GroupRun:
 
     def _participate(self, loop: ProcessGroup, timeout: float) -> Value:
         threading.Thread(target=self._run, args=(loop, timeout), name=self._protocol.name, daemon=True).start()
-        loop.await_progress(INSTANCE, Progress())  # returns at the decision, whatever the protocol does afterwards
+        loop.await_progress(
+            FIRST_INSTANCE, Progress()
+        )  # returns at the decision, whatever the protocol does afterwards
         report = loop.report(self._rank)
         if not report.decided:
             raise self._timeout_error(report.waiting_for)
@@ -91,7 +92,7 @@ class GroupRun:
 
         Some protocols keep running after they decide in order to help the other members. ``timeout`` limits how long.
         """
-        loop.run_round(INSTANCE, timeout, time.perf_counter_ns())
+        loop.run_round(FIRST_INSTANCE, timeout, time.perf_counter_ns())
         loop.close()
 
     def _timeout_error(self, waits: str) -> EnvironmentProblem:
@@ -110,9 +111,9 @@ class GroupRun:
         if self._folder.exists():
             return
         new = Path(tempfile.mkdtemp(dir=self._folder.parent))
-        for memory in range(self._memories):
-            path = new / Path(wiring.segment_path(memory)).name
-            Segment.create(path, self._n, wiring.scenario.regions(), INSTANCE).close()
+        if self._memories:
+            layouts = MemoryLayout(wiring.scenario).segments(self._memories)
+            Arena.create(new / Path(wiring.arena_path(self._memories)).name, layouts, FIRST_INSTANCE)
         try:
             new.rename(self._folder)
         except OSError:
@@ -124,8 +125,8 @@ class GroupRun:
         For a Byzantine protocol, first wait until every member has published its public key.
         """
         loop = ProcessGroup(wiring, [self._rank], "")
-        for memory in range(self._memories):
-            loop.connections.add_segment(memory, wiring.segment_path(memory))
+        if self._memories:
+            loop.connections.add_arena(self._memories, Arena.attach(wiring.arena_path(self._memories)))
         self._publish("key", loop.as_peer().keys[self._rank])
         while len(keys := self._published("key")) < self._n and self._protocol.byzantine:
             if time.monotonic() > deadline:

@@ -1,9 +1,9 @@
 """The Ray actor that hosts one or more memories of an experiment.
 
-A *memory* is a set of registers that the protocol's processes access remotely, stored in shared-memory *segments*. With
-the shm transport, processes access the segments directly, and the actor only creates, resets and closes them. It takes
-no step when a process reads or writes, as the model requires. With Ray channels, only the actor maps the segments, and
-it executes the operations that processes send to it.
+A *memory* is a set of registers that the protocol's processes access remotely. An actor stores all of its own in one
+`Arena`. With the shm transport, processes access that directly, and the actor only creates and resets it. It takes no
+step when a process reads or writes, as the model requires. With Ray channels, only the actor maps the arena, and it
+executes the operations that processes send to it.
 """
 
 from __future__ import annotations
@@ -12,31 +12,27 @@ import os
 import tempfile
 import threading
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import replace
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
 import ray
 
 from rayrdma.actors.laboratory.devices import shared_device
-from rayrdma.actors.laboratory.memory_layout import MemoryLayout
+from rayrdma.actors.laboratory.memory_layout import MemoryLayout, without_value_files
 from rayrdma.actors.laboratory.open_files import reserve_files
-from rayrdma.actors.laboratory.participant_actor import ParticipantHost
+from rayrdma.actors.laboratory.participant_actor import ParticipantHost, collect_garbage_rarely
 from rayrdma.actors.laboratory.tracing.effects import EffectLog, NumberedProxy
-from rayrdma.actors.laboratory.wiring import ActorTrace, Wiring
+from rayrdma.actors.laboratory.wiring import FIRST_INSTANCE, ActorTrace, Wiring
 from rayrdma.actors.process.live_process import CrashCountdown
 from rayrdma.actors.replicated.common import background_failures
 from rayrdma.laboratory.faults.plan import After, Crash
-from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.operations import OPERATION_NAMES
 from rayrdma.model.regions import Region
 from rayrdma.transports.connection import PENDING, Connection
 from rayrdma.transports.multiplex import BatchService, max_batch_bytes
 from rayrdma.transports.ray_channel import ChannelServer, make_channel, unlink_orphaned_semaphores, unlink_semaphores
 from rayrdma.transports.service import MemoryService, as_bytes
-from rayrdma.transports.shared_space import space_in
-from rayrdma.transports.shm import Segment, ShmConnection
-from rayrdma.transports.shm.layout import buffer_bytes
+from rayrdma.transports.shm import Arena, ShmConnection
 from rayrdma.transports.tcp import TcpServer
 from rayrdma.transports.wire_format import FrameRequest
 
@@ -70,20 +66,22 @@ class MemoryHost(ParticipantHost):
     """The memories that one actor hosts. `MemoryActor` wraps this class as a Ray actor."""
 
     def __init__(self, wiring: Wiring, numbers: list[int]) -> None:
+        collect_garbage_rarely(len(numbers))
         self._wiring = wiring
         self._layout = MemoryLayout(wiring.scenario)
-        self._raw_regions = cache(lambda memory: as_bytes(self._regions(memory)))
-        self._has_value_files = False
+        self._raw_regions = cache(lambda memory: as_bytes(without_value_files(self._layout.regions(memory))))
         self._numbers = numbers
-        self._segments: dict[int, Segment] = {}
+        self._arena: Arena | None = None
         self._crashed: set[int] = set()
         self._effects = EffectLog(tempfile.TemporaryFile()) if wiring.is_traced else None  # noqa: SIM115
         self._crashed_by_count: set[int] = set()
         self._has_new_crash = threading.Event()
-        self._crash_countdowns = {each: CrashCountdown(None, partial(self._crash_by_count, each)) for each in numbers}
-        for fault in wiring.scenario.faults:
-            if isinstance(fault, Crash) and fault.memory in self._crash_countdowns and isinstance(fault.at, After):
-                self._crash_countdowns[fault.memory].crash_after = fault.at
+        self._never_crashes = CrashCountdown(None, lambda: None)
+        self._crash_countdowns = {
+            fault.memory: CrashCountdown(fault.at, partial(self._crash_by_count, fault.memory))
+            for fault in wiring.scenario.faults
+            if isinstance(fault, Crash) and fault.memory is not None and isinstance(fault.at, After)
+        }
         self._operation_lock = threading.Lock()
         self._registered: dict[int, VerbsMemory] = {}
         self._relayed: list[tuple[int, MemoryService, VerbsConnection, Port]] = []
@@ -103,14 +101,14 @@ class MemoryHost(ParticipantHost):
         Returns:
             The ``server`` and the ``agents`` of a `MemoryAddress`.
         Raises:
-            EnvironmentProblem: there is no space for a segment, or the RDMA device rejected the memory.
+            EnvironmentProblem: there is no space for the memories, or the RDMA device rejected the memory.
         """
         self._secrets = secrets
         self._host_of = host_of
         agents = {}
         if transport == "shm":
-            self._has_value_files = True
-            self._create_segments(self._wiring)
+            path = self._wiring.arena_path(self._numbers)
+            self._arena = Arena.create(path, self._layout.segments(self._numbers), FIRST_INSTANCE)
             return "", {}
         if transport == "verbs":
             reserve_files(sum(FILES_PER_AGENT + len(self._layout.users(number)) for number in self._numbers))
@@ -119,36 +117,14 @@ class MemoryHost(ParticipantHost):
             # The run's directory exists only on the coordinator's node, so other nodes use the default.
             directory = self._wiring.folder
             with tempfile.TemporaryDirectory(dir=directory if os.path.isdir(directory) else None) as own:
-                self._create_segments(replace(self._wiring, folder=own))
+                layouts = self._layout.segments(self._numbers, has_value_files=False)
+                self._arena = Arena.create(f"{own}/memories", layouts, FIRST_INSTANCE)
         reserve_files(len({*host_of.values()}))
         endpoint = f"tcp://{ray.util.get_node_ip_address()}:*"
         # An experiment has no status page to report background failures to, so they are only logged.
         report = partial(background_failures.update, "")
         server = TcpServer(endpoint, secrets.__getitem__, lambda _, host: self._serve_host(host), report=report)
         return server.address, agents
-
-    def _regions(self, number: int) -> list[Region]:
-        """Return a memory's regions. Only shm stores long values in files, because only its directory stays."""
-        regions = self._layout.regions(number)
-        return regions if self._has_value_files else [replace(region, short_bytes=0) for region in regions]
-
-    def _create_segments(self, wiring: Wiring) -> None:
-        reserve_files(len(self._numbers))
-        for created, number in enumerate(self._numbers):
-            users = len(self._layout.users(number))
-            self._segments[number] = Segment.create(wiring.segment_path(number), users, self._regions(number))
-            if not created:
-                self._check_space(wiring.folder)
-
-    def _check_space(self, directory: str) -> None:
-        """Raise EnvironmentProblem if the memories after the first would not fit, before they fill the node's RAM."""
-        regions = [region for region in self._regions(self._numbers[0]) if not region.covers]
-        needed = (len(self._numbers) - 1) * sum(region.registers * buffer_bytes(region) for region in regions)
-        if needed > (free := space_in(directory).free):
-            raise EnvironmentProblem(
-                f"{len(self._numbers):,} memories need over {needed:,} bytes in {directory}, where {free:,} are free; "
-                "lower register_bytes or the number of processes, or use more nodes"
-            )
 
     def _register(self, number: int) -> str:
         from rayrdma.transports.verbs.agent import VerbsMemory  # imported lazily, because pyverbs is optional
@@ -159,20 +135,21 @@ class MemoryHost(ParticipantHost):
         return self._registered[number].address
 
     def unlink(self) -> None:
-        """Remove the files of the segments and channels, so that a crash cannot leave them behind.
+        """Remove the files of the memories and channels, so that a crash cannot leave them behind.
 
         Call this only after all processes have connected, because they open the files by name.
         """
-        for segment in self._segments.values():
-            segment.unlink()
+        if self._arena is not None:
+            self._arena.path.unlink(missing_ok=True)
         unlink_semaphores()
 
     def reset(self, instance: int) -> None:
         """Clear the protocol's regions for a new instance. Operations of older instances no longer take effect."""
         if self._effects is not None:
             self._effects.start(instance)
-        for segment in self._segments.values():
-            segment.reset(instance)
+        if self._arena is not None and instance != FIRST_INSTANCE:  # it was created for that one
+            for number in self._numbers:
+                self._arena.segment(number).reset(instance)
         for memory in self._registered.values():
             memory.reset(instance)
 
@@ -180,10 +157,10 @@ class MemoryHost(ParticipantHost):
         """Crash some memories. They never respond again, whether or not the actor is killed afterwards."""
         self._crashed.update(numbers)
         for number in numbers:
-            if number in self._registered:
+            if self._arena is None:
                 self._registered[number].crash()
             else:
-                self._segments[number].crash(ALL_INSTANCES)
+                self._arena.segment(number).crash(ALL_INSTANCES)
         self._release_relays()
 
     def _release_relays(self) -> None:
@@ -227,13 +204,14 @@ class MemoryHost(ParticipantHost):
         """Return the service that executes a process's operations on a memory, as they arrive from a host."""
         if self._host_of[process] != host or process not in self._layout.users(number):
             raise LookupError(f"the actor of p{host} may not access m{number} as p{process}")
-        regions = self._raw_regions(number)
-        if number in self._registered:
+        regions = self._raw_regions(self._layout.representative(number))
+        if self._arena is None:
             return self._relay(number, process, regions)
-        connection: Any = ShmConnection(self._segments[number], regions, self._layout.rank(process, number), 0)
+        connection: Any = ShmConnection(self._arena.segment(number), regions, self._layout.rank(process, number), 0)
         if self._effects is not None:
             connection = NumberedProxy(connection, self._effects, number, process, self._layout.declared)
-        return CountedService(connection, regions, self._crash_countdowns[number], self._operation_lock)
+        countdown = self._crash_countdowns.get(number, self._never_crashes)
+        return CountedService(connection, regions, countdown, self._operation_lock)
 
     def _relay(self, number: int, process: int, regions: list[Region]) -> MemoryService:
         """Return a service that forwards operations to an RDMA memory on behalf of a process without an RDMA device."""
@@ -262,8 +240,6 @@ class MemoryHost(ParticipantHost):
             port.close()
         for memory in self._registered.values():
             memory.close()
-        for segment in self._segments.values():
-            segment.close()
         if self._effects is not None:
             self._effects.close()
 

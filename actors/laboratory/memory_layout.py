@@ -6,13 +6,15 @@ A transport reserves buffers and rights for every process of a memory. On a grap
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
+from functools import cache
 
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.graph import reachable_memories
-from rayrdma.model.permissions import LegalChange, Permission
+from rayrdma.model.permissions import LegalChange, Permission, everyone, static
 from rayrdma.model.regions import Region
+from rayrdma.transports.shm.layout import SegmentLayout
 
 
 class MemoryLayout:
@@ -27,6 +29,10 @@ class MemoryLayout:
         self._graph = scenario.graph
         self._regions: dict[int, list[Region]] = {}
         self.declared = scenario.regions()
+        self._is_uniform = all(
+            region.legal_change is static and region.permission == everyone(scenario.n) for region in self.declared
+        )
+        self._first_with_degree: dict[int, int] = {}
 
     def reach(self, process: int) -> Sequence[int]:
         """Return the memories that a process may access."""
@@ -40,11 +46,33 @@ class MemoryLayout:
         """Return the number by which a memory knows one of its users."""
         return self.users(memory).index(process)
 
+    def representative(self, memory: int) -> int:
+        """Return one memory for all that have the same regions in terms of ranks, so that they share the objects."""
+        if self._graph is None:
+            return 0
+        if self._is_uniform:
+            return self._first_with_degree.setdefault(len(self._graph.neighbours[memory]), memory)
+        return memory
+
+    def segments(self, memories: Iterable[int], has_value_files: bool = True) -> dict[int, SegmentLayout]:
+        """Return the layout of each of these memories in shared memory.
+
+        Args:
+            has_value_files: whether long values go to files. Otherwise every register has space for one.
+        """
+
+        @cache
+        def layout_of(memory: int) -> SegmentLayout:
+            regions = self.regions(memory) if has_value_files else without_value_files(self.regions(memory))
+            return SegmentLayout.of(len(self.users(memory)), (region for region in regions if not region.covers))
+
+        return {memory: layout_of(self.representative(memory)) for memory in memories}
+
     def regions(self, memory: int) -> list[Region]:
         """Return a memory's regions, whose permissions and policies name ranks."""
         if self._graph is None:
             return self.declared
-        if memory not in self._regions:
+        if (memory := self.representative(memory)) not in self._regions:
             users = self.users(memory)
             self._regions[memory] = [
                 replace(
@@ -74,6 +102,11 @@ class RankedPolicy:
             return False
         id_of = self.users.__getitem__
         return self.policy(id_of(rank), region, _renumbered(old, id_of), _renumbered(new, id_of))
+
+
+def without_value_files(regions: Iterable[Region]) -> list[Region]:
+    """Return the regions as every transport but shm stores them. Only shm has a directory that lasts."""
+    return [replace(region, short_bytes=0) for region in regions]
 
 
 def with_ranks(permission: Permission, users: Sequence[int]) -> Permission:

@@ -10,7 +10,7 @@ from typing import Any
 
 from rayrdma.actors.laboratory.by_value import load_result
 from rayrdma.actors.laboratory.ledger import count_costs
-from rayrdma.actors.laboratory.reports import InstanceReport
+from rayrdma.actors.laboratory.reports import ByValue, InstanceReport
 from rayrdma.actors.laboratory.tracing.effects import order_effects
 from rayrdma.actors.laboratory.tracing.merge import merge_trace
 from rayrdma.laboratory.checks.ending import is_over
@@ -25,7 +25,7 @@ CLOCK_ERROR_NS = 1_000_000
 
 
 @dataclass(frozen=True)
-class RoundRecord:
+class RoundRecord(ByValue):
     """What the coordinator has collected about one round.
 
     Attributes:

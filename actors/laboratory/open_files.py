@@ -1,4 +1,4 @@
-"""The limit on an actor's open files. Each shared memory that the actor maps keeps one open."""
+"""The limit on an actor's open files. Its links and its connections over verbs keep some open."""
 
 from __future__ import annotations
 

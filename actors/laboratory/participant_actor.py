@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import threading
 from pathlib import Path
@@ -11,11 +12,19 @@ import ray
 
 from rayrdma.actors.laboratory.devices import why_no_device
 
+OBJECTS_PER_PARTY = 10
+
 
 def host_identity() -> str:
     """Return a string that is equal in two processes exactly if they can share memory (same kernel and /dev/shm)."""
     boot = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
     return f"{boot}/{Path('/dev/shm').stat().st_dev}"
+
+
+def collect_garbage_rarely(parties: int) -> None:
+    """Scale this actor's interval between collections to its processes or memories, whose objects are long-lived."""
+    young, *older = gc.get_threshold()
+    gc.set_threshold(max(young, OBJECTS_PER_PARTY * parties), *older)
 
 
 class ParticipantHost:

@@ -9,7 +9,7 @@ import signal
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -21,7 +21,6 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 from rayrdma.actors.laboratory.memory import ALL_INSTANCES, MemoryActor
 from rayrdma.actors.laboratory.memory_backends import choose_memory_transport
 from rayrdma.actors.laboratory.memory_layout import MemoryLayout
-from rayrdma.actors.laboratory.open_files import reserve_files
 from rayrdma.actors.laboratory.participant_actor import host_identity
 from rayrdma.actors.laboratory.process import ProcessActor
 from rayrdma.actors.laboratory.wiring import MemoryAddress, Wiring
@@ -32,7 +31,7 @@ from rayrdma.laboratory.faults.plan import After, Crash
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.transports.multiplex import max_batch_bytes
 from rayrdma.transports.ray_channel import channel_bytes
-from rayrdma.transports.shm import Segment
+from rayrdma.transports.shm import Arena
 
 ACTOR_SETUP_TIMEOUT_S = 120.0
 CRASH_TIMEOUT_S = 30.0
@@ -85,7 +84,7 @@ class Participants:
         self._wiring, self._scenario, self._nodes = wiring, wiring.scenario, nodes
         self._host = host_identity()
         self._secrets = {process: secrets.token_hex(16) for process in range(self._scenario.n)}
-        self._segments: dict[int, Segment] = {}
+        self._arenas: dict[Participant, Arena] = {}  # of the memory actors that use shm
         self._layout = MemoryLayout(self._scenario)
         self._by_process: dict[int, Participant] = {}
         self._by_memory: dict[int, Participant] = {}
@@ -155,7 +154,11 @@ class Participants:
     def _start_actors(self) -> None:
         known = {node["NodeID"]: int(node["Resources"].get("CPU", 0)) for node in ray.nodes()}
         placement = self._scenario.placement(len(self._nodes))
-        processes, memories = placement.actors([known[node] for node in self._nodes])
+        processes, memories = placement.actors(
+            [known[node] for node in self._nodes],
+            faulty_processes={getattr(fault, "process", None) for fault in self._scenario.faults},
+            faulty_memories={getattr(fault, "memory", None) for fault in self._scenario.faults},
+        )
         self.processes = self._create_actors(ProcessActor, processes)
         self.memories = self._create_actors(MemoryActor, memories)
         self._by_process = {member: party for party in self.processes for member in party.members}
@@ -179,12 +182,11 @@ class Participants:
         carriers = {party: self._choose_transport(party) for party in self.memories}
         self._check_object_store_capacity(carriers)
         self.uses_verbs = "verbs" in carriers.values()
-        shared = [memory for party, carrier in carriers.items() if carrier == "shm" for memory in party.members]
-        reserve_files(len(shared))
         host_of = {process: party.id for process, party in self._by_process.items()}
         calls = [party.actor.open.remote(carrier, self._secrets, host_of) for party, carrier in carriers.items()]
         opened = self._complete("preparing memory actors", calls)
-        self._segments = {memory: Segment.attach(self._wiring.segment_path(memory)) for memory in shared}
+        shared = [party for party, carrier in carriers.items() if carrier == "shm"]
+        self._arenas = {party: Arena.attach(self._wiring.arena_path(party.members)) for party in shared}
         return [
             MemoryAddress(party.members, party.actor, party.node, carrier, *found)
             for (party, carrier), found in zip(carriers.items(), opened, strict=True)
@@ -192,8 +194,9 @@ class Participants:
 
     def _choose_transport(self, party: Participant) -> str:
         counts = any(
-            isinstance(fault, Crash) and isinstance(fault.at, After) and fault.memory in party.members
+            self.memory(fault.memory) is party
             for fault in self._scenario.faults
+            if isinstance(fault, Crash) and fault.memory is not None and isinstance(fault.at, After)
         )
         is_checked = demands_trace(self._scenario.protocol)
         return choose_memory_transport(self._scenario.transport, party, self.processes, self._host, counts, is_checked)
@@ -228,7 +231,7 @@ class Participants:
         """Crash some memories of an actor, and return those that this has stopped. They never respond again."""
         numbers = [number for number in numbers if number not in self.dead_memories]
         # On another node, `ray.kill` returns long before the actor has died. The actor therefore stops them first.
-        if numbers and party.id not in self._segments:
+        if numbers and party not in self._arenas:
             try:
                 ray.get(party.actor.crash.remote(numbers), timeout=CRASH_TIMEOUT_S)
             except (RayActorError, GetTimeoutError):
@@ -239,26 +242,26 @@ class Participants:
 
     def _record_crashes(self, party: Participant, numbers: Collection[int]) -> None:
         with self._lock:
-            if not self._closed:  # otherwise the segments are no longer mapped
-                self._mark_crashed(numbers)
+            if not self._closed:
+                self._mark_crashed(party, numbers)
                 self.kill_if_unneeded(party)
 
-    def _mark_crashed(self, numbers: Collection[int]) -> None:
+    def _mark_crashed(self, party: Participant, numbers: Collection[int]) -> None:
         """Record crashes of memories. Also mark their shm segments, which would stay usable without the actor."""
         for number in numbers:
-            if number in self._segments:
-                self._segments[number].crash(ALL_INSTANCES)
+            if party in self._arenas:
+                self._arenas[party].segment(number).crash(ALL_INSTANCES)
             self.dead_memories.add(number)
 
     def kill_if_unneeded(self, party: Participant) -> bool:
         """Kill an actor if all its members have crashed and it holds no trace. Return whether it is dead."""
-        if party.alive and not self._survivors(party) and not self._wiring.is_traced:
+        if party.alive and next(self._survivors(party), None) is None and not self._wiring.is_traced:
             self.kill(party)
         return not party.alive
 
-    def _survivors(self, party: Participant) -> list[int]:
+    def _survivors(self, party: Participant) -> Iterator[int]:
         dead = self.dead_memories if party in self.memories else self.dead_processes
-        return [member for member in party.members if member not in dead]
+        return (member for member in party.members if member not in dead)
 
     def kill(self, party: Participant) -> None:
         """Kill an actor with SIGKILL, or through Ray if it is on another host."""
@@ -273,13 +276,13 @@ class Participants:
             if self._closed:
                 return
             self.kill(party)
-            if not (lost := self._survivors(party)):  # all had crashed as planned, or the loss is known
+            if not (lost := [*self._survivors(party)]):  # all had crashed as planned, or the loss is known
                 return
             # Record the loss first. A round may end as soon as it learns of the deaths.
             names = [f"{'m' if party in self.memories else 'p'}{member}" for member in lost]
             self.losses.append(f"node{self._nodes.index(party.node)} has lost {list_parties(names)}")
             if party in self.memories:
-                self._mark_crashed(lost)
+                self._mark_crashed(party, lost)
             else:
                 self.dead_processes.update(lost)
 
@@ -330,8 +333,7 @@ class Participants:
                 ray.get(call, timeout=0)  # Ray logs an error that nobody has fetched
         for party in parties:
             ray.kill(party.actor)
-        for segment in self._segments.values():
-            segment.close()
+        self._arenas.clear()
         deadline = time.monotonic() + 5
         for party in parties:
             while party.host == self._host and _is_running(party.pid) and time.monotonic() < deadline:

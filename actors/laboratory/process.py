@@ -5,15 +5,15 @@ from __future__ import annotations
 import gc
 import time
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 import ray
 
 from rayrdma.actors.laboratory.devices import why_no_device
 from rayrdma.actors.laboratory.host.process_group import ProcessGroup
-from rayrdma.actors.laboratory.host.scheduler import POLL_INTERVAL_S
+from rayrdma.actors.laboratory.host.scheduler import POLL_INTERVAL_S, Scheduler
 from rayrdma.actors.laboratory.open_files import reserve_files
-from rayrdma.actors.laboratory.participant_actor import ParticipantHost
+from rayrdma.actors.laboratory.participant_actor import ParticipantHost, collect_garbage_rarely
 from rayrdma.actors.laboratory.wiring import MemoryAddress, Peer, Wiring
 from rayrdma.actors.ray_support.nodes import this_node_id
 from rayrdma.transports.links import LINK_TIMEOUT_S, link_timeout_error
@@ -25,15 +25,19 @@ from rayrdma.transports.ray_channel import (
     unlink_orphaned_semaphores,
     unlink_semaphores,
 )
+from rayrdma.transports.shm import Arena
 from rayrdma.transports.tcp import TcpEnd
 
 FILES_PER_LINK = 3
+MIN_PROCESSES_TO_COLLECT = 5000
+"""A host with so many processes frees those of the previous round first, or several rounds would fill its RAM."""
 
 
 class ProcessHost(ProcessGroup, ParticipantHost):
     """The protocol processes that one actor hosts. `ProcessActor` wraps this class as a Ray actor."""
 
     def __init__(self, wiring: Wiring, ids: list[int]) -> None:
+        collect_garbage_rarely(len(ids))
         super().__init__(wiring, ids, ray.util.get_node_ip_address())
 
     def connect(
@@ -65,13 +69,17 @@ class ProcessHost(ProcessGroup, ParticipantHost):
         gc.freeze()  # the connections stay, so the collector need not visit them during rounds
         return self.connections.count()
 
+    def _prepare_round(self, instance: int, timeout: float, epoch_ns: int, gone: Collection[int]) -> Scheduler:
+        if self._scheduler is not None and len(self._ids) >= MIN_PROCESSES_TO_COLLECT:
+            self._scheduler = None
+            gc.collect()
+        return super()._prepare_round(instance, timeout, epoch_ns, gone)
+
     def _connect_memories(self, address: MemoryAddress, memories: list[int], secrets: Mapping[int, str]) -> None:
         if address.transport == "shm":
-            reserve_files(len(memories))
-            for memory in memories:
-                self.connections.add_segment(memory, self._wiring.segment_path(memory))
+            self.connections.add_arena(memories, Arena.attach(self._wiring.arena_path(address.members)))
         elif address.transport == "verbs" and not why_no_device():
-            reserve_files(FILES_PER_LINK * sum(len(self.connections.users[memory]) for memory in memories))
+            reserve_files(FILES_PER_LINK * sum(self.connections.users[memory] for memory in memories))
             for memory in memories:
                 self.connections.add_verbs(memory, address.agents[memory], secrets.__getitem__)
         elif address.node == this_node_id() and not self._wiring.tcp:

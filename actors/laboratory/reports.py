@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+import zlib
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -31,16 +32,25 @@ class Progress(NamedTuple):
     has_only_settled: bool = False
 
 
+class Known(NamedTuple):
+    """How many of a host's crashes, and of the finishes in its round, earlier statuses have reported."""
+
+    crashes: int = 0
+    finishes: int = 0
+
+
 @dataclass(frozen=True)
 class HostStatus:
-    """The state of a host of processes during a round.
+    """The state of a host of processes during a round. It names only the processes that have changed.
 
     Attributes:
-        unfinished: the live, correct processes that have not finished.
-        finished: those that have.
-        turns: the number of turns that its processes have started.
+        unfinished: the number of live, correct processes that have not finished.
+        crashed: the number of processes that have crashed.
+        new_finishes: the entries of `Scheduler.finishes` that are not `Known`.
+        new_crashes: the crashes that are not `Known`.
+        step: identifies the step that is being executed, or is None between turns.
         current: the process that is taking its turn, or None.
-        place: the source location that it is executing, if its turn has lasted since the previous status.
+        place: the source location that it is executing, if its step has lasted since the previous status.
         activity: a count that grows with whatever its processes do, apart from reading memories.
         is_expecting: whether one of them waits for a timer or the end of a pause, or a message is being held back.
         expects_fault: whether a planned fault of one of them is due before the timeout.
@@ -53,10 +63,11 @@ class HostStatus:
     """
 
     instance: int
-    unfinished: set[int]
-    finished: set[int]
-    crashed: set[int]
-    turns: int
+    unfinished: int
+    crashed: int
+    new_finishes: Sequence[tuple[int, bool]]
+    new_crashes: Sequence[int]
+    step: int | None
     current: int | None
     place: str
     activity: int
@@ -71,9 +82,9 @@ class HostStatus:
     awaits_timer: bool = False
 
 
-def fingerprint(processes: Sequence[int]) -> int:
-    """Return a number that stands for a sorted list of ids, so that a status stays small in a large run."""
-    return hash(tuple(processes))
+def fingerprint(running: Iterable[bytes]) -> int:
+    """Return a number that stands for the running processes, given the flags of each host's members in order."""
+    return zlib.crc32(b"".join(running))
 
 
 class TimedDecision(NamedTuple):
@@ -136,17 +147,20 @@ class InstanceReport:
         """The value of its last decision, or None."""
         return self.decisions[-1].event.value if self.decisions else None
 
+
+class ByValue:
+    """The base of a dataclass that may hold values of the user's own classes, which Ray cannot pickle."""
+
     def __reduce__(self) -> tuple[Any, ...]:
-        # A decided value may be of the user's own class, which Ray cannot pickle.
-        return _load_report, (dump_result([*vars(self).values()]),)
+        return _load, (type(self), dump_result([*vars(self).values()]))
 
 
-def _load_report(data: bytes) -> InstanceReport:
-    return InstanceReport(*load_result(data))
+def _load(kind: type[ByValue], data: bytes) -> ByValue:
+    return kind(*load_result(data))
 
 
 @dataclass(frozen=True)
-class HostReport:
+class HostReport(ByValue):
     """The outcome of one round at one host. Times are in seconds since the host began the first round.
 
     Attributes:

@@ -9,6 +9,7 @@ a partition, if that comes before its timeout. An earlier round leaves them to t
 from __future__ import annotations
 
 import time
+from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -18,7 +19,7 @@ import ray
 from ray.exceptions import RayActorError
 
 from rayrdma.actors.laboratory.participants import Participant, Participants
-from rayrdma.actors.laboratory.reports import HostReport, HostStatus, InstanceReport, Progress, fingerprint
+from rayrdma.actors.laboratory.reports import HostReport, HostStatus, InstanceReport, Known, Progress, fingerprint
 from rayrdma.actors.laboratory.rest import LingerDetector, RestDetector, Wave
 from rayrdma.actors.laboratory.stalls import StallDetector
 from rayrdma.actors.laboratory.timetable import Timetable
@@ -31,6 +32,8 @@ from rayrdma.model.errors import NotGivingWay
 
 REPORT_GRACE_S = 5.0
 """The extra time, after a round's timeout, that the coordinator waits for an actor's report."""
+REPORT_S_PER_PROCESS = 0.0002
+"""What each process adds to that."""
 STATUS_INTERVAL_S = 0.2
 """A shorter round costs no request for a status."""
 PROBE_INTERVAL_S = 0.03
@@ -46,13 +49,18 @@ class RunningHost:
     """A process actor that has not reported yet.
 
     Attributes:
+        unfinished: its processes that are not known to have finished.
+        running: a byte for each of its processes, which is 0 once that is known to have crashed.
         is_followed: whether it has been asked to announce its ``progress``.
         heard_at: the monotonic time of its latest ``status``.
-        stuck_s: how long its current turn has lasted. This counts statuses, so it omits a pause of the whole actor.
+        stuck_s: how long its current step has lasted. This counts statuses, so it omits a pause of the whole actor.
         is_interrupted: whether it has been asked to report in the middle of that turn.
     """
 
     party: Participant
+    unfinished: set[int]
+    running: bytearray
+    known: Known = field(default_factory=Known)
     progress: Progress = field(default_factory=Progress)
     is_followed: bool = False
     status: HostStatus | None = None
@@ -99,6 +107,7 @@ class RoundMonitor:
         self._calls: dict[Any, tuple[RunningHost, Callable[[RunningHost, Any], None]]] = {}
         self._reports: list[InstanceReport] = []
         self._departed = Progress(True, True)  # of the hosts that have reported
+        self._departed_flags: dict[Participant, bytes] = {}
         self._dying: dict[Participant, float] = {}  # the time at which each crashed actor is killed at the latest
         self._cut_off: set[int] = set()
         self._wave: dict[int, HostStatus] = {}
@@ -126,7 +135,8 @@ class RoundMonitor:
         """
         self._start()
         is_ended = False
-        while self._hosts and self._timetable.elapsed_s < self._timeout_s + REPORT_GRACE_S:
+        grace_s = REPORT_GRACE_S + REPORT_S_PER_PROCESS * self._scenario.n
+        while self._hosts and self._timetable.elapsed_s < self._timeout_s + grace_s:
             if not is_ended:
                 is_ended = self._end_if_due()
             self._handle_next_result(max(0.0, self._poll_at - time.monotonic()))
@@ -151,7 +161,7 @@ class RoundMonitor:
             if party.alive and self._is_unreachable(party.node):
                 self._give_up(party)
             elif party.alive:
-                self._hosts[party.id] = RunningHost(party)
+                self._hosts[party.id] = RunningHost(party, {*party.members}, bytearray(b"\1" * len(party.members)))
         began = time.perf_counter_ns()  # read once, so that all traces have the same time origin
         gone = self._gone()
         for host in self._hosts.values():
@@ -203,14 +213,17 @@ class RoundMonitor:
 
     def _find_cut_off(self) -> set[int]:
         """Return the unfinished processes if all of them are cut off and the round does not wait, or else none."""
-        unfinished: set[int] = set()
-        for host in self._hosts.values():
-            if not host.progress.has_finished:
-                is_known = host.status is not None and host.status.instance == self._instance
-                unfinished.update(host.status.unfinished if host.status and is_known else host.party.members)
-        unfinished -= self._byzantine | self._participants.dead_processes
         times = [self._timetable.elapsed_s, *[self._timeout_s] * self._is_last]
-        is_cut_off = all(self._network.separates(unfinished, self.finished, at) for at in times)
+        if not (
+            self.finished and all(any(cut.at <= at < cut.until for cut in self._network.partitions) for at in times)
+        ):
+            return set()  # the usual case, which must not visit the processes
+        dead = self._participants.dead_processes
+        unfinished = set[int]().union(
+            *(host.unfinished for host in self._hosts.values() if not host.progress.has_finished)
+        )
+        unfinished -= self._byzantine | dead
+        is_cut_off = all(self._network.separates(unfinished, self.finished - dead, at) for at in times)
         return unfinished if is_cut_off and self._departed.has_finished else set()
 
     # Responses
@@ -245,6 +258,7 @@ class RoundMonitor:
         self._reports += map(partial(self._align_clock, time.time_ns()), report.processes)
         self.uncounted.difference_update(party.members)
         self._participants.dead_processes.update(report.crashed)
+        self._departed_flags[party] = bytes(member not in report.crashed for member in party.members)
         live = [each for each in report.processes if not each.stopped and each.process not in self._byzantine]
         self.finished.update(each.process for each in live if each.has_finished)
         self._departed = Progress(
@@ -299,7 +313,7 @@ class RoundMonitor:
         if not host.is_asked:
             host.is_asked = True
             alive = self._scenario.n - len(self._participants.dead_processes)
-            call = host.party.actor.status.remote(self._instance, self._gone(), alive, self.rest.probe)
+            call = host.party.actor.status.remote(self._instance, self._gone(), alive, self.rest.probe, host.known)
             self._calls[call] = host, self._on_status
 
     def _on_status(self, host: RunningHost, status: HostStatus | None) -> None:
@@ -309,21 +323,30 @@ class RoundMonitor:
         host.is_asked = False
         if status is None:
             return
-        self._participants.dead_processes.update(status.crashed)
-        is_same_turn = earlier is not None and status.current is not None and status.turns == earlier.turns
-        host.stuck_s = host.stuck_s + interval if is_same_turn else 0.0
+        self._take_changes(host, status)
+        is_same_step = earlier is not None and status.step is not None and status.step == earlier.step
+        host.stuck_s = host.stuck_s + interval if is_same_step else 0.0
         _check_gives_way(host, HANG_TIMEOUT_S)
         if status.instance != self._instance:  # the host is still in an earlier round
             return
-        self.finished |= status.finished
         self._interrupt_if_stuck(host, status)
         self._wave[host.party.id] = status
         if self._wave.keys() >= self._hosts.keys():
             self._examine_wave()
 
+    def _take_changes(self, host: RunningHost, status: HostStatus) -> None:
+        host.known = Known(status.crashed, host.known.finishes + len(status.new_finishes))
+        self._participants.dead_processes.update(status.new_crashes)
+        for process in status.new_crashes:
+            host.running[bisect_left(host.party.members, process)] = False
+        for process, has_finished in status.new_finishes:
+            if has_finished:
+                self.finished.add(process)
+            (host.unfinished.discard if has_finished else host.unfinished.add)(process)
+
     def _interrupt_if_stuck(self, host: RunningHost, status: HostStatus) -> None:
         """Fetch the report of an actor whose turn does not end, if it has crashed or the round has timed out."""
-        has_crashed = len(status.crashed) == len(host.party.members)
+        has_crashed = status.crashed == len(host.party.members)
         # With several processes, `_check_gives_way` raises an error instead.
         has_timed_out = len(host.party.members) == 1 and self._timetable.elapsed_s > self._timeout_s
         if (has_crashed or has_timed_out) and host.stuck_s >= STUCK_S and not host.is_interrupted:
@@ -360,9 +383,17 @@ class RoundMonitor:
         now = self._timetable.elapsed_s
         if any(cut.at < self._timeout_s and now < cut.until for cut in self._network.partitions):
             return True
-        down = self._participants.dead_processes | {report.process for report in self._reports if report.absent}
-        expected = fingerprint([process for process in range(self._scenario.n) if process not in down])
+        expected = fingerprint(map(self._running_flags, self._participants.processes))
         return any(status.trusted != expected for status in wave.statuses.values())
+
+    def _running_flags(self, party: Participant) -> bytes:
+        """Return a byte for each process of an actor, which is 1 if Omega will trust it in the end."""
+        if party.id in self._hosts:
+            return bytes(self._hosts[party.id].running)
+        # An actor that has reported keeps sending heartbeats. Any other is lost, or on an unreachable node.
+        return (
+            self._departed_flags[party] if party in self._departed_flags and party.alive else bytes(len(party.members))
+        )
 
     # Actors that do not report
 

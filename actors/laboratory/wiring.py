@@ -15,6 +15,7 @@ from rayrdma.laboratory.checks.registry import demands_trace
 from rayrdma.laboratory.inputs.scenario import Scenario
 
 MESSAGES, BEATS = "messages", "beats"
+FIRST_INSTANCE = 1
 
 
 @dataclass(frozen=True)
@@ -23,7 +24,7 @@ class Wiring:
 
     Attributes:
         sent: the pickled scenario. User-defined classes in it are pickled by value.
-        folder: the run's private directory for sockets and, during setup, segment files. The path is the same on every
+        folder: the run's private directory for sockets and, during setup, memories. The path is the same on every
             host.
         tcp: whether messages use TCP, because the actors are on several hosts.
         trace_limit: the number of events that a round may record, or 0 if the run is not traced.
@@ -70,9 +71,9 @@ class Wiring:
         """The file with which the actors of a traced run number their operations on shared memory."""
         return f"{self.folder}/effects"
 
-    def segment_path(self, memory: int) -> str:
-        """Return the file of a memory that uses the shm transport."""
-        return f"{self.folder}/memory-{memory}"
+    def arena_path(self, memories: Sequence[int]) -> str:
+        """Return the file of the memories of one actor, if they use the shm transport."""
+        return f"{self.folder}/memories-{memories[0]}"
 
 
 @dataclass(frozen=True)

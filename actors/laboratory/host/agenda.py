@@ -23,6 +23,7 @@ class Agenda:
         self._timers: list[tuple[float, int]] = []
         self._known_timers: set[tuple[float, int]] = set()
         self._notified: deque[int] = deque()
+        self._is_signalled = False
 
     def restart(self, processes: Iterable[int]) -> None:
         """Forget the previous round, and make these processes ready."""
@@ -43,11 +44,15 @@ class Agenda:
     def notify(self, processes: Iterable[int] = ()) -> None:
         """Give these processes a turn, and end the scheduler's sleep."""
         self._notified.extend(processes)
-        os.eventfd_write(self.descriptor, 1)
+        # A system call gives up the GIL for milliseconds, so thousands of simultaneous faults must not make one each.
+        if not self._is_signalled:
+            self._is_signalled = True
+            os.eventfd_write(self.descriptor, 1)
 
     def acknowledge(self) -> None:
-        """Reset `descriptor`, which must be readable."""
+        """Reset `descriptor`, which must be readable. Call `take` afterwards."""
         os.eventfd_read(self.descriptor)
+        self._is_signalled = False
 
     def take(self, now: float) -> dict[int, None]:
         """Remove and return the processes that are due for a turn."""

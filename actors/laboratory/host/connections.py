@@ -1,4 +1,7 @@
-"""The connections of a host's processes to the memories that they reach (X2)."""
+"""The connections of a host's processes to the memories that they reach (X2).
+
+In a large run, a connection is created when its process first uses it, so crashed and idle processes need none.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +10,6 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from rayrdma.actors.laboratory.devices import shared_device
@@ -22,7 +24,7 @@ from rayrdma.transports.connection import PENDING, Call, Connection, Pending
 from rayrdma.transports.direct import Direct
 from rayrdma.transports.links import LINK_TIMEOUT_S
 from rayrdma.transports.multiplex import SharedEnd, SharedLink
-from rayrdma.transports.shm import MAX_BATCH, Segment, ShmConnection, ShmFan
+from rayrdma.transports.shm import MAX_BATCH, Arena, ShmConnection, ShmFan
 from rayrdma.transports.wire_format import FrameConnection, FrameEnd
 
 if TYPE_CHECKING:
@@ -30,6 +32,11 @@ if TYPE_CHECKING:
 
 AGENT_KEYS_TIMEOUT_S = 0.1
 """The longest wait, before a round, for the memories' agents to send RDMA keys. Missing keys are requested later."""
+MAX_EARLY_CONNECTIONS = 1000
+"""A host with no more connections than this creates them in the set-up, so that no measured latency includes that."""
+
+Connect = Callable[[int, int], Connection]
+"""Creates a connection, given the ids of a memory and of a process."""
 
 
 class Unreachable:
@@ -43,15 +50,21 @@ class Unreachable:
 
 
 class Reach(dict[int, Any]):
-    """The connections of one process, by memory, in a run with this many memories."""
+    """The connections of one process, by memory. It stands for a sequence with an item for each memory of the run."""
 
-    def __init__(self, memories: int) -> None:
-        self._memories = memories
+    __slots__ = ("_host", "_process")
 
-    def __missing__(self, memory: int) -> Unreachable:
-        if not 0 <= memory < self._memories:
+    def __init__(self, host: HostConnections, process: int) -> None:
+        self._host = host
+        self._process = process
+
+    def __len__(self) -> int:
+        return self._host.memories
+
+    def __missing__(self, memory: int) -> Any:
+        if not 0 <= memory < len(self):
             raise IndexError(f"there is no memory {memory}")
-        return Unreachable()
+        return self._host.connect(memory, self._process)
 
 
 class RankedConnection:
@@ -81,7 +94,8 @@ class HostConnections:
     """All connections of one host. Call an ``add`` method once for each memory in `users`.
 
     Attributes:
-        users: the local processes that reach each memory. Memories without any are left out.
+        memories: the number of memories in the run.
+        users: how many local processes reach each memory. Memories without any are left out.
         of: the connections of each local process.
         links: the links to other hosts' memories, over TCP or Ray channels.
         ports: the port of each process that uses the RDMA device.
@@ -94,44 +108,59 @@ class HostConnections:
         self.effects: EffectLog | None = None
         self._counter = counter
         self.layout = MemoryLayout(scenario)
-        self.users: dict[int, list[int]] = {}
-        for process in ids:
-            for memory in self.layout.reach(process):
-                self.users.setdefault(memory, []).append(process)
-        self.of = {process: Reach(scenario.memories) for process in ids}
+        self.memories = scenario.memories
+        self.users = Counter(memory for process in ids for memory in self.layout.reach(process))
+        self.of = {process: Reach(self, process) for process in ids}
+        self._connects_early = self.users.total() <= MAX_EARLY_CONNECTIONS
+        self._connectors: dict[int, Connect] = {}
+        self._counts: Counter[str] = Counter()
+        self._instance = 0
         self.links: list[SharedLink] = []
         self._memories_of: dict[SharedLink, Sequence[int]] = {}
         self.ports: dict[int, Port] = {}
         self._scenario = scenario
         self._network = network
         self._agenda = agenda
-        self._segments: dict[int, Segment] = {}
+        self._arena_of: dict[int, Arena] = {}
         self._over_verbs: list[Connection] = []
 
-    def add(self, memory: int, connect: Callable[[int], Connection]) -> None:
-        """Connect a memory's local users, given a function from a process's id to its connection."""
-        users = self.layout.users(memory)
-        for process in self.users[memory]:
-            connection: Any = connect(process)
-            if len(users) < self._scenario.n:  # otherwise ranks equal ids
-                connection = RankedConnection(connection, users)
-            if self._network.may_part(f"p{process}", f"m{memory}"):
-                wake_at = partial(self._agenda.wake_at, process)
-                connection = PartitionedConnection(connection, self._network, process, memory, wake_at)
-            self.of[process][memory] = connection
+    def add(self, memories: Sequence[int], transport: str, connect: Connect, is_early: bool = False) -> None:
+        """Make memories reachable. If ``is_early``, connect their local users now, however many they are."""
+        self._connectors.update(dict.fromkeys(memories, connect))
+        self._counts[transport] += sum(map(self.users.__getitem__, memories))
+        if is_early or self._connects_early:
+            for memory in memories:
+                for process in filter(self.of.__contains__, self.layout.users(memory)):
+                    self.connect(memory, process)
 
-    def add_segment(self, memory: int, path: str | Path) -> None:
-        """Map a shared memory once for all its local users."""
-        segment = self._segments[memory] = Segment.attach(path)
-        regions = self.layout.regions(memory)
+    def connect(self, memory: int, process: int) -> Any:
+        """Create and return the connection of a local process to a memory, or return `Unreachable`."""
+        users = self.layout.users(memory)
+        if process not in users:
+            return Unreachable()
+        connection: Any = self._connectors[memory](memory, process)
+        if len(users) < self._scenario.n:  # otherwise ranks equal ids
+            connection = RankedConnection(connection, users)
+        if self._network and self._network.may_part(f"p{process}", f"m{memory}"):
+            wake_at = partial(self._agenda.wake_at, process)
+            connection = PartitionedConnection(connection, self._network, process, memory, wake_at)
+        if self._instance:
+            connection.start(self._instance)
+        self.of[process][memory] = connection
+        return connection
+
+    def add_arena(self, memories: Sequence[int], arena: Arena) -> None:
+        """Reach memories in shared memory."""
         if self._counter is not None and self.effects is None:
             self.effects = EffectLog(open(os.open(self._counter, os.O_RDWR | os.O_CREAT, 0o600), "r+b"))  # noqa: SIM115
 
-        def connect(process: int) -> Any:
-            connection = ShmConnection(segment, regions, self.layout.rank(process, memory), 0)
+        def connect(memory: int, process: int) -> Any:
+            rank = self.layout.rank(process, memory)
+            connection = ShmConnection(arena.segment(memory), self.layout.regions(memory), rank, 0)
             return connection if self.effects is None else NumberedConnection(connection, self.effects, memory, process)
 
-        self.add(memory, connect)
+        self._arena_of.update(dict.fromkeys(memories, arena))
+        self.add(memories, ShmConnection.transport, connect)
 
     def add_link(self, memories: Sequence[int], end: FrameEnd, descriptor: int | None = None) -> SharedLink:
         """Reach the memories of another host through one carrier."""
@@ -142,8 +171,7 @@ class HostConnections:
         def connect(memory: int, process: int) -> Connection:
             return FrameConnection(SharedEnd(link, memory, process), self.layout.declared)
 
-        for memory in memories:
-            self.add(memory, partial(connect, memory))
+        self.add(memories, end.transport, connect)
         return link
 
     def add_verbs(self, memory: int, agent: str, secret_of: Callable[[int], str]) -> None:
@@ -155,7 +183,7 @@ class HostConnections:
         regions = self.layout.regions(memory)
         users = self.layout.users(memory)
 
-        def connect(process: int) -> Connection:
+        def connect(memory: int, process: int) -> Connection:
             if process not in self.ports:
                 self.ports[process] = Port(shared_device())
             rank = users.index(process)
@@ -164,7 +192,7 @@ class HostConnections:
             self._over_verbs.append(connection)
             return connection
 
-        self.add(memory, connect)
+        self.add([memory], VerbsConnection.transport, connect, is_early=True)  # a handshake would block a turn
 
     def fans(self) -> dict[str, Any]:
         """Return a *fan* for each region, which writes a register on all memories in one call, or else nothing.
@@ -180,13 +208,14 @@ class HostConnections:
             from rayrdma.transports.verbs.fan import VerbsFan
 
             return {region.name: VerbsFan([reach[memory] for memory in memories], region.name) for region in regions}
-        if len(self._segments) == len(memories) <= MAX_BATCH:
-            segments = [self._segments[memory] for memory in memories]
+        if len(self._arena_of) == len(memories) <= MAX_BATCH:
+            segments = [self._arena_of[memory].segment(memory) for memory in memories]
             return {region.name: ShmFan(segments, region, process, 0) for region in regions}
         return {}
 
     def start(self, instance: int) -> None:
         """Switch all connections to an instance, and wait briefly for its RDMA keys."""
+        self._instance = instance
         for link in self.links:
             link.queued.clear()
         if self.effects is not None:
@@ -213,11 +242,12 @@ class HostConnections:
 
     def refused(self, process: int) -> int:
         """Return how many operations of a process the memories' RDMA devices have rejected so far."""
-        return sum(connection.refused for connection in self.of[process].values())
+        # Another thread may ask, while the process adds a connection.
+        return sum(connection.refused for connection in [*self.of[process].values()])
 
     def count(self) -> tuple[Counter[str], int]:
         """Return the number of connections over each transport, and the number of RDMA queue pairs."""
-        return Counter(each.transport for each in self._all()), sum(each.queue_pairs for each in self._over_verbs)
+        return self._counts, sum(each.queue_pairs for each in self._over_verbs)
 
     def _all(self) -> Iterable[Connection]:
         return (connection for reach in self.of.values() for connection in reach.values())

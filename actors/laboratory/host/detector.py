@@ -8,13 +8,16 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from heapq import merge
 from itertools import compress, cycle
 
 import msgspec
 
 from rayrdma.actors.laboratory.host.partitions import LiveNetwork
+from rayrdma.actors.laboratory.reports import fingerprint
 from rayrdma.actors.process.omega import SUSPICION_TIMEOUT_STEPS, LiveOmega, is_process_running
 from rayrdma.model.regions import MALFORMED_DATA_ERRORS
 from rayrdma.transports.links import Inbox, Outbox
@@ -22,6 +25,10 @@ from rayrdma.transports.links import Inbox, Outbox
 STEPS_PER_HEARTBEAT = 2
 """A host sends one heartbeat in this many steps, to each peer in turn, so its cost does not grow with the peers."""
 MAX_MISSED_HEARTBEATS = 3
+BLOCKED_S_PER_PROCESS = 5e-5
+"""A garbage collection stops a host's heartbeats for a time that grows with its processes, so its timeout does too."""
+
+Sides = tuple[int | None, ...]
 
 _decode_heartbeat = msgspec.msgpack.Decoder(tuple[int, bytes]).decode
 
@@ -32,6 +39,31 @@ class OmegaView:
 
     trusted: Callable[[], int]
     leader: int = 0
+
+
+@dataclass(frozen=True)
+class RunningProcesses:
+    """The processes that a detector trusts: those ``hosts``' members whose byte in ``flags`` is 1.
+
+    No method visits the processes one by one, because thousands may crash in one run, each at its own time.
+    """
+
+    hosts: Sequence[Sequence[int]]
+    flags: Sequence[bytes]
+
+    def __iter__(self) -> Iterator[int]:
+        """Yield them lazily, in ascending order."""
+        return iter(merge(*map(compress, self.hosts, self.flags)))
+
+    @property
+    def count(self) -> int:
+        """Their number."""
+        return sum(flags.count(1) for flags in self.flags)
+
+    @property
+    def fingerprint(self) -> int:
+        """A number that is equal at the hosts that trust the same processes."""
+        return fingerprint(self.flags)
 
 
 class HostBoard:
@@ -93,12 +125,12 @@ class HostDetector(LiveOmega):
 
     Args:
         pids: the PID of each host on this node, by its number.
-        turn: returns the number of the turn that the host's scheduler is executing, or None between turns.
+        turn: returns the number of the step that the host's scheduler is executing, or None between turns.
         views: those of the local processes. The detector's thread updates them, so even a busy process sees a change.
         notify: called with the processes whose leader has changed.
 
     Attributes:
-        up: the running processes of the trusted hosts, in ascending order.
+        up: the running processes of the trusted hosts.
     """
 
     _board: HostBoard
@@ -115,12 +147,18 @@ class HostDetector(LiveOmega):
     ) -> None:
         hosts = len(board.hosts)
         timeout_steps = max(SUSPICION_TIMEOUT_STEPS, MAX_MISSED_HEARTBEATS * STEPS_PER_HEARTBEAT * hosts)
+        timeout_steps += int(max(map(len, board.hosts)) * BLOCKED_S_PER_PROCESS / period)
         super().__init__(board.own, hosts, board, period, pids.get, turn, timeout_steps=timeout_steps)
-        self.up = sorted(process for members in board.hosts for process in members)
+        self.up = RunningProcesses(board.hosts, [*board.running])
         self._network = network
         self._views = views
         self._notify = notify
         self._published: object = None
+        # Processes on the same sides of all partitions have the same leader. These are their positions in the host.
+        self._groups: defaultdict[Sides, list[int]] = defaultdict(list)
+        for position, process in enumerate(board.hosts[board.own]):
+            self._groups[network.sides_of(f"p{process}") if network else ()].append(position)
+        self._leaders = dict.fromkeys(self._groups, 0)
 
     def step(self, counts: Mapping[int, int]) -> None:
         super().step(counts)
@@ -129,19 +167,23 @@ class HostDetector(LiveOmega):
         state = running, [cut.at <= now < cut.until for cut in self._network.partitions]
         if state != self._published:
             self._published = state
-            self.up = sorted(each for host in running for each in compress(self._board.hosts[host], running[host]))
-            self._update_views(now)
+            hosts, earlier = self._board.hosts, self.up.flags[self._process]
+            self.up = RunningProcesses(hosts, [running.get(host, bytes(len(each))) for host, each in enumerate(hosts)])
+            has_resumed = int.from_bytes(running[self._process]) & ~int.from_bytes(earlier)
+            self._update_views(now, bool(has_resumed))
 
-    def _update_views(self, now: float) -> None:
-        leaders = {}
+    def _update_views(self, now: float, has_resumed: bool) -> None:
+        """Give the running processes their leaders. A process keeps its old one while it is paused."""
+        members, flags = self.up.hosts[self._process], self.up.flags[self._process]
         changed = []
-        for process in compress(self._board.hosts[self._process], self._board.running[self._process]):
-            # Processes on the same sides of all partitions have the same leader.
-            if (sides := self._network.sides_of(f"p{process}")) not in leaders:
-                leaders[sides] = self._network.leader(process, self.up, now)
-            if self._views[process].leader != leaders[sides]:
-                self._views[process].leader = leaders[sides]
-                changed.append(process)
+        for sides, positions in self._groups.items():
+            leader = self._network.leader(members[positions[0]], self.up, now)
+            if leader != self._leaders[sides] or has_resumed:
+                self._leaders[sides] = leader
+                for process in (members[position] for position in positions if flags[position]):
+                    if self._views[process].leader != leader:
+                        self._views[process].leader = leader
+                        changed.append(process)
         self._notify(changed)
 
     def _first_trusted(self) -> int:

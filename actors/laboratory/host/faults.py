@@ -29,6 +29,7 @@ class HostFaults:
 
     Attributes:
         running: a byte for each process in ``ids``, which is 0 while it is paused and once it has crashed.
+        crash_order: the processes in ``crashed``, in the order of their crashes.
         paused: the planned end of the pause of each paused process.
         due_restarts: the restarts that the scheduler has yet to apply.
     """
@@ -50,6 +51,7 @@ class HostFaults:
         self._lock = threading.Lock()
         self.running = bytearray(b"\1" * len(ids))
         self.crashed: set[int] = set()
+        self.crash_order: list[int] = []
         self.paused: dict[int, float] = {}
         self.due_restarts: dict[int, deque[Restart]] = {}
         self._restart_times: defaultdict[int, list[float]] = defaultdict(list)  # of those not applied yet
@@ -82,7 +84,9 @@ class HostFaults:
     def _crash(self, process: int, fault: Crash) -> None:
         with self._lock:
             self._confirm(process, fault)
-            self.crashed.add(process)
+            if process not in self.crashed:
+                self.crashed.add(process)
+                self.crash_order.append(process)
             # The others must detect a real kill by themselves, so the heartbeats do not announce it.
             if not self.gets_signals:
                 self.running[self._positions[process]] = False

@@ -49,7 +49,7 @@ class HostedProcess(LiveProcess):
         self._crashed_at = 0.0
         self._is_paused = False
         self._acts = 0
-        self._seen_activity = 0
+        self._seen_acts = self._seen_operations = 0
         self._decisions: list[TimedDecision] = []
         self._inherited_decisions = 0  # how many of them earlier incarnations have made
         self.timers = Timers() if may_linger(kwargs["protocol"]) else None
@@ -183,15 +183,22 @@ class HostedProcess(LiveProcess):
     def _decode(self, payload: Any) -> Record:
         return payload  # type: ignore[no-any-return]  # the router has decoded it
 
-    @property
-    def activity(self) -> int:
-        """A count of the process's messages, changes of memories, notes, timers, decisions and restarts."""
-        return self.mailbox.delivered + self.mailbox.ledger.messages + self._changes + self._acts
+    def take_activity(self) -> tuple[int, int]:
+        """Return how much the process has done since the previous call.
 
-    def take_activity(self) -> bool:
-        """Return whether the process has done anything, including a read, since the previous call."""
-        earlier, self._seen_activity = self._seen_activity, self.activity + self._posted
-        return earlier != self._seen_activity
+        Returns:
+            A count of its messages, changes of memories, notes, timers, decisions and restarts, and the number of its
+            operations, which includes reads.
+        """
+        acts = self.mailbox.delivered + self.mailbox.ledger.messages + self._changes + self._acts
+        news = acts - self._seen_acts, self._posted - self._seen_operations
+        self._seen_acts, self._seen_operations = acts, self._posted
+        return news
+
+    @property
+    def may_expect(self) -> bool:
+        """Whether `is_expecting` can be true before the next event. This visits no timers."""
+        return bool(self._timers or self._is_paused or self.mailbox.envelopes) and not self.has_exited
 
     @property
     def is_expecting(self) -> bool:

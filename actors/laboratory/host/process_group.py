@@ -28,7 +28,7 @@ from rayrdma.actors.laboratory.host.probe import ProbeRun, RestProbe
 from rayrdma.actors.laboratory.host.router import Mailbox, Router
 from rayrdma.actors.laboratory.host.scheduler import Scheduler
 from rayrdma.actors.laboratory.ledger import Ledger
-from rayrdma.actors.laboratory.reports import HostReport, HostStatus, InstanceReport, Progress, fingerprint
+from rayrdma.actors.laboratory.reports import HostReport, HostStatus, InstanceReport, Known, Progress
 from rayrdma.actors.laboratory.tracing.event_log import Recorder, keeps_log
 from rayrdma.actors.laboratory.wiring import BEATS, MESSAGES, ActorTrace, Peer, Wiring
 from rayrdma.actors.process.live_process import MIN_POLL_INTERVAL_S
@@ -98,7 +98,7 @@ class ProcessGroup:
         self._timeout_s = 0.0  # the current round's, by the clock of the faults
         self._known_alive = scenario.n
         self._origin_ns = 0  # the round's start by the wall clock, if the hosts are on several nodes
-        self._seen_turn: int | None = None
+        self._seen_step: int | None = None
 
     # Set-up
 
@@ -137,7 +137,7 @@ class ProcessGroup:
             period *= SOFTWARE_DEVICE_SLOWDOWN
         elif self._wiring.tcp:
             period *= REMOTE_SLOWDOWN
-        return HostDetector(board, period, pids, self._current_turn, self._network, self._views, self._agenda.notify)
+        return HostDetector(board, period, pids, self._current_step, self._network, self._views, self._agenda.notify)
 
     def await_peers(self) -> None:
         """Wait until every other host's links to this one are up (X5)."""
@@ -288,7 +288,12 @@ class ProcessGroup:
             self._progressing.notify_all()
 
     def status(
-        self, instance: int, gone: Collection[int], alive: int, probe: RestProbe | None = None
+        self,
+        instance: int,
+        gone: Collection[int],
+        alive: int,
+        probe: RestProbe | None = None,
+        known: Known = Known(),  # noqa: B008
     ) -> HostStatus | None:
         """Return the state of the latest round, or None before the first. Call this on another thread than the round's.
 
@@ -296,6 +301,7 @@ class ProcessGroup:
             gone: the hosts that have left round ``instance``.
             alive: the number of processes that are not known to have crashed.
             probe: the probe that the processes are to pass from now on.
+            known: what the caller has already learnt in that round.
         """
         latest = self._instance  # read first, so that the scheduler is never older
         if (scheduler := self._scheduler) is None:
@@ -306,22 +312,21 @@ class ProcessGroup:
             self._set_probe(scheduler, probe)
         # Read the probe before the counts, which must include all that happened until it was passed.
         passed = run.probe.number if (run := scheduler.probe_run) is not None and run.is_passed else 0
-        processes = scheduler.processes
-        crashed = self._faults.crashed.copy()
-        unfinished = scheduler.unfinished.copy()
-        earlier, self._seen_turn = self._seen_turn, self._current_turn()
+        crashed = len(self._faults.crash_order)
+        earlier, self._seen_step = self._seen_step, scheduler.step
         return HostStatus(
             instance=latest,
-            unfinished=unfinished,
-            finished=processes.keys() - unfinished - crashed - self._behaviours.keys(),
+            unfinished=len(scheduler.unfinished),
             crashed=crashed,
-            turns=scheduler.turns,
+            new_finishes=scheduler.finishes[known.finishes :] if latest == instance else (),
+            new_crashes=self._faults.crash_order[known.crashes : crashed],
+            step=self._seen_step,
             current=scheduler.current,
-            place=self._place() if earlier is not None and earlier == self._seen_turn else "",
-            activity=sum(process.activity for process in processes.values()),
-            is_expecting=scheduler.router.is_holding or any(process.is_expecting for process in processes.values()),
-            expects_fault=len(crashed) < len(self._ids) and self._faults.timetable.is_pending(self._timeout_s),
-            trusted=None if self._detector is None else fingerprint(self._detector.up),
+            place=self._place() if earlier is not None and earlier == self._seen_step else "",
+            activity=scheduler.activity,
+            is_expecting=scheduler.is_expecting,
+            expects_fault=crashed < len(self._ids) and self._faults.timetable.is_pending(self._timeout_s),
+            trusted=None if self._detector is None else self._detector.up.fingerprint,
             passed_probe=passed,
             sent=dict(self._channel.sent),
             received=dict(self._channel.received),
@@ -345,12 +350,12 @@ class ProcessGroup:
         lines = [(frame, line or frame.f_code.co_firstlineno) for frame, line in traceback.walk_stack(top)]
         return protocol_source_location(reversed(lines))
 
-    def _current_turn(self) -> int | None:
+    def _current_step(self) -> int | None:
         scheduler = self._scheduler
-        return None if scheduler is None or scheduler.current is None else scheduler.turns
+        return None if scheduler is None else scheduler.step
 
     def _count_alive(self) -> int:
-        return self._known_alive if self._detector is None else len(self._detector.up)
+        return self._known_alive if self._detector is None else self._detector.up.count
 
     # Faults and shutdown
 

@@ -36,6 +36,8 @@ class Scheduler:
         turns: the number of turns that have started.
         current: the process that is taking its turn, or None.
         unfinished: the live, correct processes that have not finished.
+        finishes: a process and True whenever one finishes, and False when a restart has undone that.
+        activity: the sum of the processes' ``activity``, as of their latest turns.
         last_active_s: the time, by the clock of the faults, of the last turn in which a process did anything.
         timed: the live, correct processes that await a new timer, for which a round lingers.
         probe_run: the probe that the processes are to pass, if any. Any thread may replace it.
@@ -57,6 +59,9 @@ class Scheduler:
         self.shared_state = shared_state
         self.current: int | None = None
         self.unfinished = {id for id, process in processes.items() if process.instead is None}
+        self.finishes: list[tuple[int, bool]] = []
+        self.activity = 0
+        self._may_expect: set[int] = set()
         self.timed: set[int] = set()
         self._only_settled: set[int] = set()
         self.last_active_s = 0.0
@@ -93,6 +98,17 @@ class Scheduler:
             if self._has_work():
                 self._wait(deadline)
 
+    @property
+    def step(self) -> int | None:
+        """A number for the step that is being executed, or None. A turn that has many messages takes many steps."""
+        current = self.current
+        return None if current is None else hash((self.turns, self.processes[current].steps))
+
+    @property
+    def is_expecting(self) -> bool:
+        """Whether a timer, the end of a pause or a message that is held back is ahead."""
+        return self.router.is_holding or any(self.processes[id].is_expecting for id in self._may_expect.copy())
+
     def _progress(self) -> Progress:
         if self._running:
             return Progress(False, not self.unfinished, has_only_settled=bool(self._only_settled))
@@ -100,10 +116,15 @@ class Scheduler:
         return Progress(True, not self.unfinished, frozenset().union(*(each.pending_memories for each in waiting)))
 
     def _account(self, due: Collection[int]) -> None:
+        now_s = self._faults.timetable.elapsed_s
         for id in filter(self.processes.__contains__, due):
-            self.processes[id].record_spending()
-            if self.processes[id].take_activity():
-                self.last_active_s = self._faults.timetable.elapsed_s
+            process = self.processes[id]
+            process.record_spending()
+            acts, reads = process.take_activity()
+            self.activity += acts
+            if acts or reads:
+                self.last_active_s = now_s
+            (self._may_expect.add if process.may_expect else self._may_expect.discard)(id)
         if (probe_run := self.probe_run) is not None:
             probe_run.examine(due, self._agenda.ready)
 
@@ -183,7 +204,11 @@ class Scheduler:
             # A restart can put a process back into both sets.
             is_running = is_running or (not process.stopped and self._faults.will_restart(id, self._awaits_restarts_s))
             (self._running.add if is_running else self._running.discard)(id)
-            (self.unfinished.discard if process.stopped or process.has_finished else self.unfinished.add)(id)
+            if process.stopped:
+                self.unfinished.discard(id)
+            elif (has_finished := process.has_finished) == (id in self.unfinished):
+                self.finishes.append((id, has_finished))
+                (self.unfinished.discard if has_finished else self.unfinished.add)(id)
             if process.timers is not None:
                 (self._only_settled.add if process.is_only_settled else self._only_settled.discard)(id)
                 (self.timed.add if process.awaits_new_timer else self.timed.discard)(id)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator
 
 from .plan import Fault, Partition
 
@@ -53,7 +53,7 @@ class Network:
         """Return whether ``one`` can receive from ``other`` at time ``now``. A link that is only slow still counts."""
         return not any(cut.slow is None and cut.late(now) for cut in self._affecting(other, one))
 
-    def leader(self, process: int, up: Sequence[int], now: float) -> int:
+    def leader(self, process: int, up: Iterable[int], now: float) -> int:
         """Return the leader as ``process`` sees it: the first of the live processes ``up`` that it can receive from.
 
         If there is none, the process is its own leader.

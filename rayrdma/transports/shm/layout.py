@@ -39,7 +39,8 @@ def buffer_bytes(region: Region) -> int:
     return region.short_bytes or region.register_bytes
 
 
-def _round_up(size: int) -> int:
+def round_up(size: int) -> int:
+    """Round a size up to whole cache lines."""
     return -(-size // _CACHE_LINE_BYTES) * _CACHE_LINE_BYTES
 
 
@@ -95,11 +96,11 @@ class RegionLayout(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
     @cached_property
     def buffer_stride(self) -> int:
-        return _round_up(words.BUFFER_HEADER + max(self.register_bytes, self.processes))
+        return round_up(words.BUFFER_HEADER + max(self.register_bytes, self.processes))
 
     @cached_property
     def first_buffer(self) -> int:
-        return _round_up(words.REGION_HEADER + 8 * self.holders)
+        return round_up(words.REGION_HEADER + 8 * self.holders)
 
     @cached_property
     def size(self) -> int:
@@ -161,7 +162,7 @@ class SegmentLayout:
                 )
             self.regions[region.name] = region
         self.description = msgspec.msgpack.encode((process_count, tuple(self.regions.values())))
-        self.size = _round_up(DESCRIPTION + len(self.description))
+        self.size = round_up(DESCRIPTION + len(self.description))
         for region in self.regions.values():
             self.offsets[region.name] = self.size
             self.size += region.size

@@ -41,9 +41,10 @@ class NoRoom(EnvironmentProblem):
         lack: the part of the message that says how much space is needed and how to get it.
     """
 
-    def __init__(self, directory: Path, needed: int) -> None:
+    def __init__(self, directory: Path, needed: int, memories: int = 1) -> None:
         self.host = os.uname().nodename
-        self.lack = f"a memory needs {needed} bytes in {directory}, where {space_in(directory).free} are free; {REMEDY}"
+        needs = "a memory needs" if memories == 1 else f"{memories:,} memories need"
+        self.lack = f"{needs} {needed} bytes in {directory}, where {space_in(directory).free} are free; {REMEDY}"
         super().__init__(f"{self.lack}, or lower register_bytes or n")
 
 
@@ -62,14 +63,14 @@ class Segment:
         regions: the layout of each region, by name.
     """
 
-    def __init__(self, path: Path, memory: mmap.mmap, layout: SegmentLayout) -> None:
+    def __init__(self, path: Path, memory: mmap.mmap, layout: SegmentLayout, start: int = 0) -> None:
         self.path = path
         self.process_count = layout.process_count
         self.regions = layout.regions
         self._offsets = layout.offsets
         self._claimed: dict[str, set[int]] = {}
         self._memory: mmap.mmap | None = memory
-        self._export: ctypes.Array[ctypes.c_char] | None = (ctypes.c_char * layout.size).from_buffer(memory)
+        self._export: ctypes.Array[ctypes.c_char] | None = (ctypes.c_char * layout.size).from_buffer(memory, start)
 
     @classmethod
     def create(
@@ -92,38 +93,8 @@ class Segment:
         path = Path(path)
         regions = [region for region in regions if not region.covers]  # a view of other regions has no registers
         layout = SegmentLayout.of(process_count, regions)
-        pieces = list(layout.pieces(later))
-        needed = sum(length for _, length in pieces)
-        if space_in(path.parent).free < needed:
-            raise NoRoom(path.parent, needed)
-        try:
-            descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
-        except FileExistsError:
-            raise UsageError(f"{path} already exists; a new memory needs its own path") from None
-        try:
-            # Allocate the pages now, so that a full file system raises an error here and never a SIGBUS in an
-            # operation.
-            require_space(path.parent, needed)
-            os.truncate(descriptor, layout.size)
-            for piece in pieces:
-                os.posix_fallocate(descriptor, *piece)
-            memory = mmap.mmap(descriptor, layout.size)
-        except BaseException as error:
-            os.unlink(path)
-            if isinstance(error, OSError) and error.errno in NO_SPACE_ERRORS:
-                raise NoRoom(path.parent, needed) from None
-            raise
-        finally:
-            os.close(descriptor)
-        struct.pack_into("<q", memory, CRASH_WORD, -1)
-        memory[DESCRIPTION : DESCRIPTION + len(layout.description)] = layout.description
-        for name, region in layout.regions.items():
-            for where, what in region.initial_contents(layout.offsets[name], instance):
-                memory[where : where + len(what)] = what
-        # Write the magic last, so that a file whose creator was killed halfway is not taken for a segment.
-        preamble = struct.pack(PREAMBLE, MAGIC, VERSION, layout.size, len(layout.description))
-        memory[len(MAGIC) : len(preamble)] = preamble[len(MAGIC) :]
-        memory[: len(MAGIC)] = MAGIC
+        memory = allocate_file(path, layout.size, list(layout.pieces(later)))
+        initialize(memory, layout, instance)
         return cls(path, memory, layout)
 
     @classmethod
@@ -134,22 +105,8 @@ class Segment:
             BadSegment: the file is missing, belongs to another user, or is not a complete segment of this version.
         """
         path = Path(path)
-        try:
-            descriptor = open_trusted(path, os.O_RDWR)
-        except UntrustedPath as error:
-            raise BadSegment(str(error)) from None
-        except OSError as error:
-            raise BadSegment(f"{path} cannot be opened as a memory: {error.strerror}; has its run ended?") from None
-        try:
-            size = os.fstat(descriptor).st_size
-            if size < DESCRIPTION:
-                raise BadSegment(f"{path} is not a memory of rayrdma: {size} bytes are less than its header")
-            # Prefault the file only if it is fully allocated. Prefaulting a sparse file would allocate the regions that
-            # no process has claimed yet.
-            whole = os.fstat(descriptor).st_blocks * 512 >= size
-            memory = mmap.mmap(descriptor, size, flags=mmap.MAP_SHARED | (mmap.MAP_POPULATE if whole else 0))
-        finally:
-            os.close(descriptor)
+        memory = map_file(path)
+        size = len(memory)
         magic, version, whole, described = struct.unpack_from(PREAMBLE, memory)
         if magic != MAGIC:
             raise BadSegment(f"{path} is not a memory of rayrdma, or its creator did not finish it")
@@ -248,6 +205,73 @@ class Segment:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.close()
+
+
+def allocate_file(path: Path, size: int, pieces: Sequence[tuple[int, int]], memories: int = 1) -> mmap.mmap:
+    """Create a private file of zeros, allocate the (offset, length) ``pieces`` of it, and map it.
+
+    Args:
+        memories: how many memories it is for, which an error mentions.
+    Raises:
+        NoRoom: the file system does not have enough space. No file is left behind.
+        UsageError: the file already exists.
+    """
+    needed = sum(length for _, length in pieces)
+    if space_in(path.parent).free < needed:
+        raise NoRoom(path.parent, needed, memories)
+    try:
+        descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+    except FileExistsError:
+        raise UsageError(f"{path} already exists; a new memory needs its own path") from None
+    try:
+        # Allocate the pages now, so that a full file system raises an error here and never a SIGBUS in an operation.
+        require_space(path.parent, needed)
+        os.truncate(descriptor, size)
+        for piece in pieces:
+            os.posix_fallocate(descriptor, *piece)
+        return mmap.mmap(descriptor, size)
+    except BaseException as error:
+        os.unlink(path)
+        if isinstance(error, OSError) and error.errno in NO_SPACE_ERRORS:
+            raise NoRoom(path.parent, needed, memories) from None
+        raise
+    finally:
+        os.close(descriptor)
+
+
+def initialize(memory: mmap.mmap, layout: SegmentLayout, instance: int, start: int = 0) -> None:
+    """Write an empty segment into the zeros at offset ``start``."""
+    preamble = struct.pack(PREAMBLE, MAGIC, VERSION, layout.size, len(layout.description))
+    contents = [(CRASH_WORD, struct.pack("<q", -1)), (DESCRIPTION, layout.description)]
+    for name, region in layout.regions.items():
+        contents += region.initial_contents(layout.offsets[name], instance)
+    # Write the magic last, so that a file whose creator was killed halfway is not taken for a segment.
+    for where, what in *contents, (len(MAGIC), preamble[len(MAGIC) :]), (0, MAGIC):
+        memory[start + where : start + where + len(what)] = what
+
+
+def map_file(path: Path) -> mmap.mmap:
+    """Map a file that `allocate_file` has created.
+
+    Raises:
+        BadSegment: the file is missing, belongs to another user, or is shorter than a segment's header.
+    """
+    try:
+        descriptor = open_trusted(path, os.O_RDWR)
+    except UntrustedPath as error:
+        raise BadSegment(str(error)) from None
+    except OSError as error:
+        raise BadSegment(f"{path} cannot be opened as a memory: {error.strerror}; has its run ended?") from None
+    try:
+        size = os.fstat(descriptor).st_size
+        if size < DESCRIPTION:
+            raise BadSegment(f"{path} is not a memory of rayrdma: {size} bytes are less than its header")
+        # Prefault the file only if it is fully allocated. Prefaulting a sparse file would allocate the regions that no
+        # process has claimed yet.
+        whole = os.fstat(descriptor).st_blocks * 512 >= size
+        return mmap.mmap(descriptor, size, flags=mmap.MAP_SHARED | (mmap.MAP_POPULATE if whole else 0))
+    finally:
+        os.close(descriptor)
 
 
 class InstanceSwitch:

@@ -10,7 +10,7 @@ from rayrdma.actors.laboratory.host.process_group import ProcessGroup
 from rayrdma.actors.laboratory.memory_layout import MemoryLayout
 from rayrdma.actors.laboratory.reports import Progress
 from rayrdma.actors.laboratory.wiring import Wiring
-from rayrdma.transports.shm import Segment
+from rayrdma.transports.shm import Arena
 
 
 @contextmanager
@@ -18,13 +18,10 @@ def hosts_of(scenario, *groups, tcp=False):
     """Yield a connected host for each group of process ids."""
     with tempfile.TemporaryDirectory(prefix="rr-", dir="/tmp") as folder, ExitStack() as stack:
         wiring = replace(Wiring.of(scenario, folder), tcp=tcp)
-        layout = MemoryLayout(wiring.scenario)
-        for memory in range(scenario.memories):
-            Segment.create(wiring.segment_path(memory), len(layout.users(memory)), layout.regions(memory), 1)
+        arena = Arena.create(f"{folder}/memories", MemoryLayout(wiring.scenario).segments(range(scenario.memories)), 1)
         hosts = [stack.enter_context(closing(ProcessGroup(wiring, ids, "127.0.0.1"))) for ids in groups]
         for host in hosts:
-            for memory in host.connections.users:
-                host.connections.add_segment(memory, wiring.segment_path(memory))
+            host.connections.add_arena([*host.connections.users], arena)
             host.connect_peers([each.as_peer() for each in hosts], {})
         with ThreadPoolExecutor(len(hosts)) as threads:
             list(threads.map(ProcessGroup.await_peers, hosts))

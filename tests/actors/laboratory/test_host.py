@@ -129,7 +129,9 @@ def test_a_full_link_slows_only_its_sender_and_drops_nothing(monkeypatch, is_los
     monkeypatch.setattr(channel, "STALL_TIMEOUT_S", 1000)
     with hosts_of(scenario_of(stream), *HALVES) as (first, second), ThreadPoolExecutor() as threads:
         sending = threads.submit(first.run_round, 1, 30, 0)
-        wait_for(lambda: (status := first.status(1, (), 4)) and status.finished == {1}, "the sender's neighbour")
+        wait_for(
+            lambda: (status := first.status(1, (), 4)) and status.new_finishes == [(1, True)], "the sender's neighbour"
+        )
         assert first._channel.unsent_bytes[0, 2] <= channel.MAX_UNSENT_BYTES + 61_000
         if is_lost:
             first.status(1, [2], 2)
@@ -219,7 +221,7 @@ def test_a_stalled_host_blocks_no_other_and_gets_its_messages_later(monkeypatch)
     with hosts_of(scenario_of(stream), *HALVES) as (first, second), ThreadPoolExecutor() as threads:
         threads.submit(first.run_round, 1, 30, 0)
         await_finish(first, 1)
-        assert first.status(1, (), 4).finished == {0, 1}
+        assert sorted(first.status(1, (), 4).new_finishes) == [(0, True), (1, True)]
         assert run_round([second])[3].decided
 
 
@@ -294,7 +296,7 @@ def test_permissions_on_a_graph_name_processes_as_in_the_simulator():
     scenario = scenario_of(take_over, 6, memories=6, graph=ring(6), regions=regions)
     simulated = {each.process: each.value for each in next(simulate(scenario)).observation.decisions}
     with hosts_of(scenario, range(3), range(3, 6)) as hosts:
-        assert sorted(hosts[1].connections.of[4]) == [3, 4, 5]
+        assert sorted(hosts[1].connections.of[4].keys()) == [3, 4, 5]
         assert run_round(hosts)[4].value == simulated[4] == "--+--+---"
 
 

@@ -7,7 +7,6 @@ import json
 import tempfile
 import time
 from collections.abc import Iterator
-from functools import partial
 from typing import Any
 
 import pytest
@@ -86,8 +85,7 @@ def test_a_report_counts_the_refusals_of_its_round(folder: str) -> None:
     memories = [Memory(scenario.regions()) for _ in range(scenario.memories)]
     loop = ProcessGroup(Wiring.of(scenario, folder), [0, 1], "127.0.0.1")
     try:
-        for number, memory in enumerate(memories):
-            loop.connections.add(number, partial(ThroughDevice, memory))
+        loop.connections.add([0, 1], "a device", lambda memory, process: ThroughDevice(memories[memory], process))
         loop.connect_peers([loop.as_peer()], {})
         for instance in (1, 2, 3):
             reports = loop.run_round(instance, 30.0, time.perf_counter_ns()).processes

@@ -40,7 +40,7 @@ class Round:
         return False
 
     def unfinished(self):
-        return {process for host in self.hosts for process in host.status(1, (), 2).unfinished}
+        return {process for process, host in enumerate(self.hosts) if host.status(1, (), 2).unfinished}
 
 
 @contextmanager

@@ -110,8 +110,7 @@ def test_one_bad_process_among_999_is_named(on_ray, protocol, error, text):
         experiment(protocol, per_actor=1000).run()
 
 
-def test_too_few_files_are_no_fault_of_the_protocol(private, tmp_path):
-    command = ["prlimit", "--nofile=1024", sys.executable, "-m", "rayrdma", "run", "mm-paxos-linear", *GRAPH, "--json"]
+def test_a_thousand_memories_need_fewer_files(private, tmp_path):
+    command = ["prlimit", "--nofile=512", sys.executable, "-m", "rayrdma", "run", "mm-paxos-linear", *GRAPH, "--json"]
     ran = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
-    assert (ran.returncode, ran.stderr.count("\n")) == (69, 1), ran.stderr
-    assert "is 1,024; start Ray after `ulimit -n " in ran.stderr
+    assert ran.returncode == 0, ran.stderr

@@ -1,0 +1,116 @@
+"""The costs of a host follow its events, and not its processes, memories or abandoned timers."""
+
+import os
+import resource
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from rayrdma import Crash, make_topology
+from rayrdma.actors.laboratory.host import connections
+from rayrdma.actors.laboratory.host.agenda import Agenda
+from rayrdma.actors.laboratory.host.hosted_process import HostedProcess
+from rayrdma.actors.laboratory.open_files import reserve_files
+from rayrdma.actors.laboratory.reports import Known
+from rayrdma.actors.process.live_process import MAX_POLL_INTERVAL_S
+from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.model.outcomes import NAK
+from rayrdma.transports.tcp import TCP
+from tests.actors.laboratory.hosts import decisions, hosts_of, run_round
+from tests.actors.laboratory.test_host import Word, scenario_of
+from tests.actors.leftovers import wait_for
+
+
+def on_ring(code, n, **options):
+    return scenario_of(code, n, memories=n, graph=make_topology("ring", processes=n).graph(), **options)
+
+
+def test_a_large_host_connects_a_process_only_to_the_memories_that_it_uses():
+    async def write_own(process):
+        await process.write(process.id, "door", 0, process.id)
+        return f"{await process.read(process.id, 'door', 0)} {await process.read((process.id + 2) % n, 'door', 0)}"
+
+    n = connections.MAX_EARLY_CONNECTIONS // 2
+    files = len(os.listdir("/proc/self/fd"))
+    with hosts_of(on_ring(write_own, n), range(n)) as (host,):
+        assert len(os.listdir("/proc/self/fd")) < files + 30
+        assert host.connections.count()[0] == {"shm": 3 * n}
+        assert [report.value for report in run_round([host]).values()] == [f"{id} {NAK}" for id in range(n)]
+        assert all(reach.keys() == {id} for id, reach in host.connections.of.items())
+
+
+def test_too_few_files_are_no_fault_of_the_protocol(monkeypatch):
+    monkeypatch.setattr(resource, "getrlimit", lambda kind: (1024, 1024))
+    monkeypatch.setattr(resource, "setrlimit", Mock())
+    with pytest.raises(EnvironmentProblem, match="is 1,024; start Ray after `ulimit -n "):
+        reserve_files(1024)
+
+
+def test_a_status_names_only_what_has_changed_and_visits_no_process(monkeypatch):
+    async def all_but_one(process):
+        return await process.receive(Word) if process.id == 0 else 0
+
+    scenario = scenario_of(all_but_one, 50, faults=[Crash(process=7)], elects=True)
+    with hosts_of(scenario, range(50)) as (host,), ThreadPoolExecutor() as threads:
+        threads.submit(host.run_round, 1, 30, 0)
+        try:
+            wait_for(lambda: (status := host.status(1, (), 50)) and status.unfinished == 1, "the others to finish")
+            first = host.status(1, (), 50)
+            monkeypatch.setattr(HostedProcess, "is_expecting", property(Mock(side_effect=AssertionError)))
+            second = host.status(1, (), 50, known=Known(1, 48))
+        finally:
+            host.end_round(1)
+    assert (first.new_crashes, len(first.new_finishes)) == ([7], 48)
+    assert (second.new_crashes, second.new_finishes, second.crashed, second.unfinished) == ([], [], 1, 1)
+
+
+def test_simultaneous_faults_signal_the_scheduler_once():
+    with closing(Agenda()) as agenda:
+        for process in range(100):
+            agenda.notify([process])
+        assert os.eventfd_read(agenda.descriptor) == 1
+        assert [*agenda.take(0.0)] == [*range(100)]
+
+
+def test_abandoned_timers_do_not_slow_a_process_down():
+    async def abandon(process):
+        async def nap(duration):
+            await process.sleep(duration)
+
+        async def fastest_race():
+            times = []
+            for _ in range(100):
+                began = time.perf_counter()
+                await process.race(nap(60_000), nap(0))
+                times.append(time.perf_counter() - began)
+            return min(times)
+
+        before = await fastest_race()
+        for _ in range(20_000):
+            process.sleep(60_000)
+        return await fastest_race() / before
+
+    assert decisions(scenario_of(abandon, 1), [0])[0] < 5
+
+
+def test_a_timer_fires_although_nobody_awaits_it_yet():
+    async def await_later(process):
+        timer = process.sleep(1)
+        await process.sleep(2)
+        return timer.done
+
+    assert decisions(scenario_of(await_later, 1), [0])[0]
+
+
+def test_a_remote_memory_is_watched_as_closely_as_a_local_one():
+    async def next_poll(process):
+        process.watch(0).changed()
+        return process.next_timer - time.monotonic()
+
+    with hosts_of(scenario_of(next_poll, 1, memories=1), [0]) as (host,):
+        host.connections.of[0][0] = SimpleNamespace(transport=TCP, refused=0, start=Mock(), close=Mock())
+        assert run_round([host])[0].value <= MAX_POLL_INTERVAL_S
