@@ -221,7 +221,8 @@ def play(
 def table(
     engine: Annotated[str, typer.Option(help="sim (bounds and delays), ray (real processes) or both.")] = "both",
     thorough: Annotated[
-        bool, typer.Option("--thorough", help="Run 1,000 schedules per bound, and every protocol on Ray.")
+        bool,
+        typer.Option("--thorough", help="Run 1,000 schedules per bound, 100,000 processes, and every protocol on Ray."),
     ] = False,
     as_json: AsJson = False,
     out: Out = Path("runs"),

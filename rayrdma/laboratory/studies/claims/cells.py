@@ -12,7 +12,8 @@ from rayrdma.protocols.pbft import PBFT
 
 from .bounds import BoundMeasured
 from .delays import DelaysMeasured
-from .live import Kill, LargeRun, Latency
+from .large_runs import LargeRun
+from .live import Kill, Latency
 from .scalability import ScaleMeasured
 
 ENGINES = ("sim", "ray", "both")
@@ -80,7 +81,7 @@ class Measurements(msgspec.Struct):
     points: list[Point] = []
     latencies: list[Latency] = []
     kills: list[Kill] = []
-    large_run: LargeRun | None = None
+    large_runs: list[LargeRun] = []
 
     @property
     def hold(self) -> bool:
@@ -90,8 +91,7 @@ class Measurements(msgspec.Struct):
             for measured in (self.bounds, self.delays, self.scales, self.latencies, self.kills)
             for each in measured
         ]
-        if self.large_run is not None and self.large_run.holds is not None:
-            held.append(self.large_run.holds)
+        held += [run.holds for run in self.large_runs if run.holds is not None]
         return bool(held) and all(held) and as_expected(self.points)
 
 

@@ -136,8 +136,9 @@ def scalability(found: Measurements, system: System) -> Iterator[Finding]:
 
     For RDMA Scale, also yield the result of running Hybrid Ben-Or at each size.
     """
-    if system is RDMA_SCALE and (live := found.large_run) is not None:
-        yield Finding(f"n = {live.processes:,}, live on Ray", f"{live.reason}; {seconds(live.seconds)}", live.holds)
+    for run in found.large_runs if system is RDMA_SCALE else ():
+        what = f"n = {run.system.processes:,}, {run.system.protocol}, {run.system.mode}"
+        yield Finding(what, f"{run.reason}; {seconds(run.seconds)}", run.holds)
     scales = found.scales
     if not scales:
         return
@@ -277,8 +278,9 @@ def speed_summary(found: Measurements, system: System) -> str:
 
 
 def connections_summary(found: Measurements, system: System) -> str:
-    """Return the cell text for scalability: the connections per NIC at the largest size, and the largest live run."""
+    """Return the cell text for scalability: the connections per NIC at the largest size, and the large runs."""
     parts = [f"{found.scales[-1].connections[system.protocol]:,} per NIC"] if found.scales else []
-    if system is RDMA_SCALE and (live := found.large_run) is not None:
-        parts.append("no large live run" if live.holds is None else f"{live.processes:,} live")
+    for run in found.large_runs if system is RDMA_SCALE else ():
+        mode = run.system.mode
+        parts.append(f"no large {mode} run" if run.holds is None else f"{run.system.processes:,} {mode}")
     return "; ".join(parts)

@@ -5,15 +5,13 @@ A *round* executes the protocol once. A *delay* is a one-way trip of a message o
 
 from __future__ import annotations
 
-import time
 from collections import Counter
 from typing import Any
 
 import msgspec
 
-from rayrdma.clusters.topology import make_topology
-from rayrdma.laboratory.experiment import Experiment, RunConfig, ScalingConfig
-from rayrdma.laboratory.faults.plan import After, Crash, CrashSet
+from rayrdma.laboratory.experiment import Experiment, RunConfig
+from rayrdma.laboratory.faults.plan import After, Crash
 from rayrdma.laboratory.results.quantities import percentile
 from rayrdma.laboratory.results.recording import Recording
 from rayrdma.laboratory.results.result import DECIDED, UNKNOWN, Result
@@ -28,7 +26,6 @@ from .delays import CLAIMED_DELAYS
 INPUTS = ("lock=ana", "lock=ben", "lock=cleo")
 """The values that the three processes propose. Each requests the same lock for a different owner."""
 TRANSPORT = "shm"
-LARGE_PROCESSES, LARGE_DEGREE, LARGE_CRASH_FRACTION, LARGE_TIMEOUT_S = 1000, 8, 0.6, 120
 ROUNDS = 200
 
 
@@ -76,39 +73,6 @@ class Kill(msgspec.Struct, frozen=True):
     verdict: str
     reason: str
     holds: bool
-
-
-class LargeRun(msgspec.Struct, frozen=True):
-    """One round of Hybrid Ben-Or with many live processes.
-
-    Attributes:
-        reason: the explanation of the verdict, or what this host lacks for the run.
-        seconds: the time of the whole run, with its set-up.
-        holds: whether the survivors decided; None if the host could not run the round to its end.
-    """
-
-    processes: int
-    reason: str
-    seconds: float
-    holds: bool | None
-
-
-def measure_large_run() -> LargeRun:
-    """Run `LARGE_PROCESSES` on an expander on Ray, and crash most of them."""
-    topology = make_topology("random-regular", processes=LARGE_PROCESSES, degree=LARGE_DEGREE)
-    planned = Experiment(
-        "hybrid-ben-or-common-coin",
-        scaling=ScalingConfig(topology=topology),
-        run=RunConfig("ray", timeout=LARGE_TIMEOUT_S),
-        faults=[CrashSet("random", LARGE_CRASH_FRACTION)],
-    )
-    began = time.monotonic()
-    try:
-        result = planned.run()
-    except EnvironmentProblem as error:  # a small /dev/shm or few files suffice for the rest of the table
-        return LargeRun(LARGE_PROCESSES, str(error), time.monotonic() - began, None)
-    holds = None if result.verdict == UNKNOWN else result.verdict == DECIDED
-    return LargeRun(LARGE_PROCESSES, result.reason, time.monotonic() - began, holds)
 
 
 def measure_live(protocol: str, rounds: int = ROUNDS, kill: bool = True) -> tuple[Latency, Kill | None]:

@@ -26,7 +26,8 @@ from .bounds import GROUPS, measure
 from .cells import ENGINES, SYSTEMS, Measurements
 from .delays import CLAIMED_DELAYS, measure_delays
 from .graph_bounds import byzantine_graph_bounds, graph_bounds
-from .live import ROUNDS, measure_large_run, measure_live
+from .large_runs import LIVE_SYSTEM, THOROUGH_SYSTEM, measure_large_run
+from .live import ROUNDS, measure_live
 from .page import render
 from .scalability import SIZES, measure_scale
 from .table import Table, assemble
@@ -68,7 +69,8 @@ def measure_table(
         storage: the directory in which to create a run folder with ``table.json`` and ``table.html``. None writes
             nothing.
         show: called with the partial table each time a group of measurements completes.
-        thorough: run 1,000 schedules per bound instead of 200, and time more protocols on Ray than the table's own.
+        thorough: run 1,000 schedules per bound instead of 200, simulate 100,000 processes, and time more protocols on
+            Ray than the table's own.
         schedules: the number of schedules per bound. Slow configurations run a fifth or a tenth of them.
         rounds: the number of rounds per protocol on Ray.
         sizes: the numbers of processes with which to run Hybrid Ben-Or.
@@ -104,7 +106,7 @@ def measure_table(
             if engine == "ray":
                 stack.enter_context(_ray())
             else:
-                planned = _parts(range(seed, seed + schedules), sizes)
+                planned = _parts(range(seed, seed + schedules), sizes, thorough)
                 progress(SIMULATING, 0, len(planned))
                 found.delays.extend(measure_delays())
                 measured(SIMULATING, 0, len(planned))
@@ -134,7 +136,7 @@ def measure_table(
     return finish()
 
 
-def _parts(seeds: range, sizes: Sequence[int]) -> list[Part]:
+def _parts(seeds: range, sizes: Sequence[int], thorough: bool) -> list[Part]:
     """Return the simulator's work in submission order. Calls that occupy one core for a long time come early."""
     bounds = [
         Part("bounds", [partial(measure, bound, seeds[:: bound.one_in]) for bound in group])
@@ -142,7 +144,8 @@ def _parts(seeds: range, sizes: Sequence[int]) -> list[Part]:
     ]
     scales = Part("scales", [partial(measure_scale, n) for n in sizes])
     graphs = [partial(analyse_graph, CHART_PROCESSES, degree, 0, NicCache()) for degree in DEGREES]
-    return [*bounds[:3], scales, *bounds[3:], Part("points", graphs)]
+    large = [Part("large_runs", [partial(measure_large_run, THOROUGH_SYSTEM)])] if thorough else []
+    return [*large, *bounds[:3], scales, *bounds[3:], Part("points", graphs)]
 
 
 @contextmanager
@@ -179,4 +182,4 @@ def _measure_live(found: Measurements, rounds: int, thorough: bool, progress: Pr
         found.latencies.append(latency)
         found.kills += [kill] if kill is not None else []
         progress(LIVE, done, len(timed) + 1)
-    found.large_run = measure_large_run()
+    found.large_runs.append(measure_large_run(LIVE_SYSTEM))

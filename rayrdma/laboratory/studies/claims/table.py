@@ -112,7 +112,6 @@ def assemble(
     folder: RunFolder | None = None,
 ) -> Table:
     """Build the table from the measurements in ``found``."""
-    large = found.large_run
     return Table(
         engine=engine,
         seed=seed,
@@ -130,7 +129,11 @@ def assemble(
         elapsed=round(elapsed, 1),
         unfinished=unfinished,
         holds=found.hold,
-        untested=[f"{large.processes:,} live processes: {large.reason}"] if large and large.holds is None else [],
+        untested=[
+            f"{run.system.processes:,} {run.system.mode} processes: {run.reason}"
+            for run in found.large_runs
+            if run.holds is None
+        ],
         folder=str(folder.path) if folder is not None else None,
     )
 

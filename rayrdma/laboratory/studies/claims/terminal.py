@@ -36,7 +36,7 @@ def show_table(console: Console, table: Table) -> None:
     else:
         console.print(Text("some measurements do not match the claims", "bold red"))
     schedules = f"up to {table.schedules:,} schedules per bound, seeds from {table.seed}"
-    console.print(f"took {seconds(table.elapsed)}; {schedules}; --thorough runs 1,000 and every protocol on Ray")
+    console.print(f"took {seconds(table.elapsed)}; {schedules}; --thorough runs more, and 100,000 processes")
     if table.folder is not None:
         console.print(f"details {full_path(table.folder, 'table.html')} (raw data in table.json)", soft_wrap=True)
 

@@ -12,11 +12,13 @@ import pytest
 
 import rayrdma.laboratory.studies.claims.measure as measure_module
 from rayrdma import EnvironmentProblem, UsageError
+from rayrdma.laboratory.studies.claims import measure as measuring
 from rayrdma.laboratory.studies.claims.bounds import BOUNDS, BoundMeasured
 from rayrdma.laboratory.studies.claims.cells import NOT_CLAIMED, Cell, Measurements
 from rayrdma.laboratory.studies.claims.delays import CLAIMED_DELAYS
 from rayrdma.laboratory.studies.claims.graph_bounds import byzantine_graph_bounds, graph_bounds
-from rayrdma.laboratory.studies.claims.live import Kill, LargeRun, Latency
+from rayrdma.laboratory.studies.claims.large_runs import LIVE_SYSTEM, THOROUGH_SYSTEM, LargeRun, measure_large_run
+from rayrdma.laboratory.studies.claims.live import Kill, Latency
 from rayrdma.laboratory.studies.claims.measure import measure_table
 from rayrdma.laboratory.studies.claims.page import render
 from rayrdma.laboratory.studies.claims.table import Table, assemble
@@ -195,9 +197,18 @@ def test_a_cell_that_is_not_as_claimed_says_so(simulated: Table) -> None:
 
 @pytest.mark.parametrize(("holds", "code"), [(True, 0), (False, 1), (None, 2)])
 def test_a_large_run_that_the_host_cannot_make_is_no_success(simulated: Table, holds: bool | None, code: int) -> None:
-    found = Measurements(simulated.bounds, large_run=LargeRun(1000, "too few files", 1.0, holds))
+    found = Measurements(simulated.bounds, large_runs=[LargeRun(LIVE_SYSTEM, "too few files", 1.0, holds)])
     table = assemble(found, "both", 0, SCHEDULES, 1.0)
     assert (table.exit_code, table.untested) == (code, ["1,000 live processes: too few files"] * (holds is None))
+
+
+def test_only_a_thorough_table_simulates_the_largest_system() -> None:
+    usual, thorough = ([part.kept_in for part in measuring._parts(range(1), (), each)] for each in (False, True))
+    assert (usual.count("large_runs"), thorough) == (0, ["large_runs", *usual])
+    run = measure_large_run(msgspec.structs.replace(THOROUGH_SYSTEM, processes=200))
+    table = assemble(Measurements(large_runs=[run]), "sim", 0, SCHEDULES, 1.0)
+    cell = cells(table, "Processes in network")["RDMA Scale"]
+    assert (cell.measured, cell.holds) == ("200 simulated", True)
 
 
 def test_without_the_simulator_its_cells_are_not_measured() -> None:
