@@ -222,13 +222,11 @@ class _Run:
         self.cluster.advance(SETTLE_S)
         self.unchecked = {}
 
-    def _lose_execution(self, has_second_process=True):
+    def _lose_execution(self):
         self.may_fail |= bool(self.unchecked) or self.is_fragile
-        if not has_second_process:
-            self.known |= {call: ... for call, method in self.unchecked.items() if method.use == "state"}
 
     def kill(self):
-        self._lose_execution(has_second_process=self.program.replicas > 1)
+        self._lose_execution()
         self.cluster.kill_leader(self.actor)
 
     def restore(self):
@@ -237,10 +235,16 @@ class _Run:
 
     def roll_back(self):
         """Make a call fail, so that the actor's earlier calls are replayed from a checkpoint."""
-        self._lose_execution(has_second_process=False)
+        self._lose_execution()
         with contextlib.suppress(KeyError):
             self.actor.fail() if "atomic" in self.program.host else rayrdma.transaction((self.actor.fail,))
             require(False, "a call did not raise", self.program)
+
+    def roll_back_in_place(self):
+        """Do the same, and require that the leader reproduces those calls, and so need not restart."""
+        before = [replica.incarnation for _, replica in self.cluster._replicas]
+        self.roll_back()
+        require(all(each.running for each in before), "a rollback has restarted a replica", self.program)
 
     def snapshot(self):
         """Make the leader take a snapshot on the log's memories, and store one."""

@@ -40,6 +40,7 @@ from tests.simulation.test_second_replay import (
     failover_during_move,
     joined_read,
     read_from_follower,
+    replay_in_rollback,
     snapshot_before_verdict,
     snapshot_of_follower,
     stored_by_follower,
@@ -361,6 +362,7 @@ def program(*steps, is_loud=False, seeds=1, **options):
 
 PID, QUIET_PID, LARGE = Method("pid", "both"), Method("pid", "state"), {"padding": LARGE_PADDING_BYTES}
 RARE_TIME, RARE_COUNT = past_its_trials(Method("perf_counter", "both")), past_its_trials(Method("global", "state"))
+RARE_RESULT = past_its_trials(Method("perf_counter", "result"))
 SCENARIOS = {
     each.__name__: each
     for each in (
@@ -386,6 +388,7 @@ SCENARIOS = {
         joined_read,
         snapshot_of_follower,
         unpicklable_state,
+        replay_in_rollback,
     )
 } | {
     "tiny_state": lambda _: digests_each_write(),
@@ -402,16 +405,17 @@ SCENARIOS = {
     "second_restore": program("settle", *past_its_trials(QUIET_PID), "read", "restore", is_loud=True, **LARGE),
     "withheld_digest": program(*past_its_trials(QUIET_PID), "read", "restore", host="pooled", is_loud=True, **LARGE),
     "only_replica": program(*past_its_trials(Method("hash", "state")), "kill", replicas=1, is_loud=True, **LARGE),
+    "only_process": program("settle", *past_its_trials(QUIET_PID), "read", "kill", replicas=1, is_loud=True, **LARGE),
     "lost_leader": program((PID, True), "kill", replicas=1, is_loud=True),
     "verify": program((PID, False), "settle", (PID, True), "kill", verify=True),
-    "audited_rollback": program(*FAILURES, *RARE_COUNT, "read", "settle", "roll_back", host="atomic", **LARGE),
+    "audited_rollback": program(*FAILURES, *RARE_COUNT, "read", "settle", "roll_back_in_place", host="atomic", **LARGE),
     # With some seeds no follower reports in time. Each call is then replicated by state, and none is replayed.
     "verified_rollback": program(
-        *FAILURES, *RARE_COUNT, "read", "roll_back", host="pooled atomic", verify=True, seeds=4
+        *FAILURES, *RARE_COUNT, "read", "roll_back_in_place", host="pooled atomic", verify=True, seeds=4
     ),
     "failed_transaction": program(*RARE_TIME, "roll_back", host="pooled", **LARGE),
-    "loud_rollback": program(*FAILURES, *RARE_TIME, "roll_back", host="atomic", is_loud=True, **LARGE),
-    "loud_pooled_rollback": program(*FAILURES, *RARE_TIME, "roll_back", host="pooled atomic", is_loud=True, **LARGE),
+    "loud_rollback": program(*FAILURES, *RARE_RESULT, "roll_back", host="atomic", is_loud=True, **LARGE),
+    "loud_pooled_rollback": program(*FAILURES, *RARE_RESULT, "roll_back", host="pooled atomic", is_loud=True, **LARGE),
     "declared": program((Method("pid", "both", declared=True), True), "kill", replicas=1),
     "effect": program((Method("file", "both"), True), "restore", host="pooled"),
     "trial": program((Method("set order", "both"), True), (Method("hash", "both"), True), "kill", replicas=1),

@@ -5,6 +5,7 @@
 
 import contextlib
 import time
+from itertools import product
 
 import pytest
 
@@ -39,6 +40,14 @@ def with_undigested_call(cluster, draws=True, padding=2 << 20, **options):
         actor.add()
     actor.add(draws)
     return actor
+
+
+class Names(Pids):
+    def add(self, draws=False):
+        self.pids.append(object.__repr__(self) if draws else 0)
+
+    def fail(self):
+        raise KeyError
 
 
 def has_diverged(actor):
@@ -120,6 +129,21 @@ def unpicklable_state(_):
             actor.hold(True)
             cluster.kill_leader(actor)
             assert has_diverged(actor) == draws
+
+
+def replay_in_rollback(_):
+    """A rollback loads a new instance, whose address an earlier call then stores."""
+    for pool, draws in product([None, "pool"], [True, False]):
+        with SimulatedCluster(storage=False) as cluster:
+            actor = rayrdma.replicated(atomic=True, pool=pool)(Names).remote(100_000, lists=5000)
+            for _ in range(5):
+                actor.add()
+            cluster.advance(3)
+            actor.add(draws)
+            acknowledged = actor.get()
+            with contextlib.suppress(KeyError, rayrdma.StateDiverged):
+                actor.fail()
+            assert (draws and has_diverged(actor)) or actor.get() == acknowledged
 
 
 def snapshot_before_verdict(_):

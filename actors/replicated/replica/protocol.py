@@ -14,7 +14,7 @@ from typing import Any, ClassVar, cast
 
 import msgspec
 
-from rayrdma.actors.process.live_process import LiveProcess
+from rayrdma.actors.process.live_process import LiveProcess, kill_this_process
 from rayrdma.actors.process.omega import is_process_running
 from rayrdma.actors.replicated.code.importer import USER_PROCESS_MODULES, Modules
 from rayrdma.actors.replicated.code.stray_threads import end_stray_threads
@@ -170,6 +170,7 @@ class ReplicaProtocol(Protocol):
     async def propose(self, value: Value) -> None:
         process = self.process
         loaded = self.loaded_machines
+        is_new_process = bool(loaded) and self.modules is not USER_PROCESS_MODULES
         self.machine = (
             loaded.pop() if loaded else build_machine(self.spec, self.modules, on_main_thread, self.markers, self.blobs)
         )
@@ -190,7 +191,7 @@ class ReplicaProtocol(Protocol):
             new_watch=ProfileHook,
             is_leader=lambda: self.replica.leader is not None,
             restart_to_check=self._restart_to_check,
-            restart=partial(self._restart, "replay the log again, because no other replica has confirmed its state"),
+            restart=partial(self._replay_again, is_new_process),
             checked_methods=self.checked_methods,
             end_threads=end_stray_threads,
             is_unlimited=self.spec.shape.state_bytes >= UNLIMITED_BYTES,
@@ -243,6 +244,14 @@ class ReplicaProtocol(Protocol):
         restart = partial(self._restart, "roll a call back")
         self.replica.state.after_next_commit(restart, is_first=True) if after_batch else restart()
         return True
+
+    def _replay_again(self, is_new_process: bool) -> None:
+        """Restart a leader whose replay no follower has confirmed (E9)."""
+        # Two replays in one process agree on what it has computed at import. Ray starts another, as it has just done.
+        if is_new_process and self.spec.replicas == 1:
+            logger.warning("the only replica exits, so that a second process replays its latest calls")
+            kill_this_process()
+        self._restart("replay the log again, because no other replica has confirmed its state")
 
     def _restart(self, purpose: str) -> None:
         type(self).fail(error := ExecutionLost(f"the replica restarted, so that it can {purpose}"))

@@ -275,7 +275,7 @@ class Follower(Sessions, ABC):
         for actor, method in calls:
             call = self.describe(f"{method}@{actor}" if actor else method, b"")
             if call is not None and call[0].names not in self.verifier.exempt:
-                text = f"replaying {self.call_label(*call)} in a rollback gives another result than it did originally"
+                text = f"replaying {self.call_label(*call)} in a rollback gives another result or state than before"
                 found.setdefault(actor, Difference(text, self._slot, (call[0].names,)))
         return found
 

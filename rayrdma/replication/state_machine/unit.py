@@ -2,19 +2,24 @@
 
 Copying the state before every call would cost time in proportion to its size. So it is pickled only when the calls
 since the last checkpoint outweigh it, and in a fork if that is costly. A rollback loads the checkpoint and replays
-those calls. It reports one whose result differs in `Execution.unreproduced`.
+those calls. It reports one whose result differs in `Execution.unreproduced`. No digest covers them, so the leader
+replays them twice, and reports them all if the two states differ.
 """
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
 import msgspec
 
+from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.formats import FORMAT_WITH_CALLS, FORMAT_WITH_OUTCOMES
 from rayrdma.replication.consensus.interface import BackgroundCall, CodeUnavailable, Moment
+from rayrdma.replication.serde.digest import digest_of_picklable_parts
+from rayrdma.replication.serde.instance import pack_state
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES, Fork, begin_copy, copy_cost
 from rayrdma.replication.state_machine.history import History
@@ -147,8 +152,23 @@ class ExecutionUnit(ActorMachine, ABC):
         Raises:
             CodeUnavailable: this process cannot load the checkpoint, or the arguments of a call.
         """
-        moment = self.moment
         self.collect_checkpoint(waits=True)  # the calls that it covers may not be repeatable
+        self._replay_history()
+        if self._must_confirm_replay():
+            first = self.value  # while it lives, no part of the second has the same address
+            self._replay_history()
+            if not _are_equal(first, self.value):
+                self.execution.unreproduced += ((self.actor_id, call.method) for call in self.history.commands)
+
+    def _must_confirm_replay(self) -> bool:
+        """Return whether a replay replaces the leader's state, which would then overwrite that of any follower (E9)."""
+        execution, commands = self.execution, self.history.commands
+        is_own_execution = bool(commands) and commands[-1].pending_messages is not None
+        is_users = not type(self.value).__module__.startswith("rayrdma.")
+        return execution.is_first and is_own_execution and is_users and not execution.unreproduced
+
+    def _replay_history(self) -> None:
+        moment = self.moment
         # A subclass drops the history together with the state, but this state is the history's own start.
         ActorMachine._set_state(self, self._load_checkpoint(), self.version)
         is_old = self.execution.is_replay and moment.format < FORMAT_WITH_CALLS
@@ -182,6 +202,13 @@ class ExecutionUnit(ActorMachine, ABC):
             if is_interrupted or isinstance(error, CodeUnavailable):
                 raise
             return None
+
+
+def _are_equal(first: Any, second: Any) -> bool:
+    with suppress(UsageError):
+        if pack_state(first) == pack_state(second):  # this is quicker, but equal states may have different pickles
+            return True
+    return digest_of_picklable_parts(first) == digest_of_picklable_parts(second)
 
 
 def call_weight(arguments: bytes, duration_ns: int) -> int:
