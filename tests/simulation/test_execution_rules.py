@@ -394,6 +394,10 @@ SCENARIOS = {
     "tiny_state": lambda _: digests_each_write(),
     "no_room": too_large("after_timer"),
     "no_room_after_task": too_large("after_task"),
+    "beside_a_blocker": with_file(test_kinds_of_call.test_a_first_effect_beside_a_blocker_happens_once),
+    "copy_of_a_call": with_file(
+        test_kinds_of_call.test_a_copy_of_a_waiting_call_neither_repeats_its_effect_nor_loses_the_call
+    ),
     "later_timer": with_file(
         test_kinds_of_call.test_a_refused_timer_repeats_no_effect_and_ends_no_other_call, "write both", 0
     ),

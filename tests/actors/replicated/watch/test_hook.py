@@ -202,7 +202,7 @@ def test_a_replay_notices_another_value_of_a_variable_which_the_log_lacks(monkey
     leader.ask("call", 1)
     assert "top-secret" not in repr(leader.log)
     monkeypatch.setenv("RAYRDMA_TEST_KEY", "other")
-    assert "environment variable RAYRDMA_TEST_KEY" in leader.follower().verifier.differences[""].text
+    assert "environment variable RAYRDMA_TEST_KEY" in str(leader.follower().verifier.differences)
 
 
 LIBRARY_LOOKUPS = {

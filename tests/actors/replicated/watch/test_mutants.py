@@ -2,9 +2,13 @@
 
 import csv
 import importlib
+import os
+import platform
+import queue
 from functools import partial
 from pathlib import Path
 
+import numpy as np
 import pytest
 
 from rayrdma.actors.replicated.determinism.install import installed
@@ -14,8 +18,22 @@ from tests.actors.replicated.watch import outside_idioms, test_bad_input, test_c
 from tests.simulation.mutants.mutant import Mutant
 from tests.simulation.test_execution_rules import install
 
+_cached_queue = queue.Queue()
 PATCHES = read_patches(Path(__file__).with_name("mutants.diff"))
 flags_each_call = test_process_values.test_a_value_of_the_process_flags_each_call_that_may_keep_it
+
+
+def is_flagged(function):
+    leader = test_hook.actor_for(function)
+    leader.ask("call", 1)
+    assert leader.sessions.flagged
+
+
+def with_monkeypatch(test, *args):
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        test(*args, monkeypatch)
+
+
 SCENARIOS = {
     "replaced_hook": lambda: test_bad_input.verdict("replacing", "") == "refused" or pytest.fail("it was accepted"),
     "named_client": lambda: test_bad_input.verdict("draw", "") == "flagged" or pytest.fail("it was replayed"),
@@ -23,6 +41,15 @@ SCENARIOS = {
     "closed_argument": partial(test_cost.test_a_similar_method_that_reaches_other_code_is_watched, "argument"),
     "cached_input": partial(flags_each_call, "cached_uuid"),
     "input_at_import": partial(flags_each_call, "clock_at_import"),
+    "kept_row": partial(
+        with_monkeypatch, test_cost.test_a_change_of_a_value_that_an_earlier_call_has_kept_is_undone, "kept_row"
+    ),
+    "other_variable": partial(
+        with_monkeypatch, test_hook.test_a_replay_notices_another_value_of_a_variable_which_the_log_lacks
+    ),
+    "compiled_function": partial(is_flagged, lambda n: os.getloadavg() and n),
+    "python_function": partial(is_flagged, lambda n: platform.python_version()),
+    "older_queue": partial(is_flagged, lambda n: _cached_queue.qsize()),
 }
 """Any other mutant is named after the idiom that it fails to refuse."""
 
@@ -32,7 +59,8 @@ def _new_variables():
     """Give the idioms their first values, and discard what a mutant lets them change."""
     importlib.reload(outside_idioms)
     limit = csv.field_size_limit()
-    yield
+    with np.errstate(**np.geterr()):
+        yield
     csv.field_size_limit(limit)
     vars(outside_idioms).pop("number_1", None)
     importlib.reload(outside_idioms)
