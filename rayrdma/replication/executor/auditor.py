@@ -488,7 +488,8 @@ class Auditor(TryingFollower):
 
     def _counts(self, actor: str, verdict: Compared) -> bool:
         # A snapshot can give two replicas the same replay. Their agreement shows nothing, so wait for a third.
-        return not (verdict.is_equal and verdict.replayer == self.replayer_of(actor) and self._host.has_third_replica())
+        is_copy = verdict.is_equal and verdict.replayer == self.verifier.replayer_of(actor)
+        return not (is_copy and self._host.has_third_replica())
 
     def _confirm(self, last_slot: int) -> None:
         """Stop holding back the results up to a slot."""

@@ -21,7 +21,6 @@ from rayrdma.replication.coroutines.image import Image
 from rayrdma.replication.coroutines.machine import CoroutineMachine
 from rayrdma.replication.coroutines.planner import STATE_NEEDED, Planner
 from rayrdma.replication.coroutines.protocol import CallSuspended, StateNotCopyable, Tick, read_tick
-from rayrdma.replication.coroutines.scheduler import Scheduler
 from rayrdma.replication.coroutines.triage import READY, Refusal
 from rayrdma.replication.executor.auditor import SUSPECT_SEPARATOR, Host
 from rayrdma.replication.executor.commands import HAS_EFFECT, Actors, MethodInfo, Replaced, refusal
@@ -360,12 +359,15 @@ class CoroutineExecutor(StandAloneExecutor):
         if by_state:  # only the command's first effect is recorded, so any of its steps may have had one
             for task in filter(self.machine.has_just_run, self.machine.scheduler.loop.tasks.values()):
                 self.machine.scheduler.table.restarts.mark_acted(task.number)
-        if info.method == TICK and by_state and not self._execution.has_dropped_inputs:
-            self._prepare_tick_for_logging(self.machine.scheduler, moment)
-            return True
-        # These cannot wait for the blockers, which may need the very results or the cancellation that they bring.
+        # These cannot wait for the blockers, because a rollback would repeat their effects.
         if info.method in LOOP_COMMANDS and by_state:
-            self._force_base(moment, STATE_NEEDED, aborts_latest=True)
+            blockers = self._blockers()
+            is_timer = info.method == TICK and not self._execution.has_dropped_inputs
+            is_own = is_timer and any(map(self.machine.has_just_run, blockers))
+            if is_timer and not is_own and self.planner is not None:
+                self.planner.on_effect(self.machine.scheduler.with_effect)
+            if blockers:
+                self._force_base(moment, UNREPEATABLE_STEP if is_own else STATE_NEEDED, aborts_latest=True)
             return True
         if info.method in LOOP_COMMANDS:
             is_suspect = any(name in self.findings for name in info.names)
@@ -389,17 +391,6 @@ class CoroutineExecutor(StandAloneExecutor):
         self.machine.undo_last_command()
         self._on_changed()
         self._on_new_state()
-
-    def _prepare_tick_for_logging(self, scheduler: Scheduler, moment: Moment) -> None:
-        """Make a base possible after a tick that only the leader can run. A rollback would repeat its effect."""
-        assert self.planner is not None
-        families = scheduler.roots()
-        acting = scheduler.with_effect
-        blocking = [task for blocker in self._blockers() for task in families[blocker.number]]
-        if any(task in blocking for task in acting) or not acting:
-            return self._force_base(moment, UNREPEATABLE_STEP, aborts_latest=True)
-        self.planner.on_effect(acting)
-        return self._force_base(moment, STATE_NEEDED) if blocking else None
 
     def _force_base(self, moment: Moment, reason: str, aborts_latest: bool = False) -> None:
         with suppress(UsageError):

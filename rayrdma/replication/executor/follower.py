@@ -90,7 +90,7 @@ class Follower(Sessions, ABC):
         self, machine: Any, max_sessions: int, memories: MemorySet, cache_bytes: int, eviction_slots: int
     ) -> None:
         super().__init__(machine, max_sessions, memories, cache_bytes, eviction_slots)
-        self.verifier = Verifier()
+        self.verifier = Verifier(partial(self.batch_key, 0))  # no batch has slot 0
         self._expired_sessions = ExpiredSessions()
         self.findings: dict[str, str] = {}
         self.flagged: dict[str, str] = {}
@@ -349,11 +349,7 @@ class Follower(Sessions, ABC):
             if earlier is not None and not earlier.is_disputed:  # this replay is known to be the wrong one
                 return
             self.verifier.dispute(actor, self._slot)
-        self._compared[actor] = msgspec.structs.replace(verdict, replayer=self.replayer_of(actor))
-
-    def replayer_of(self, actor: str) -> bytes:
-        """Return the id of the replica that has replayed an actor's first undigested command. No batch has slot 0."""
-        return self.verifier.replayers.get(actor) or self.batch_key(0)
+        self._compared[actor] = msgspec.structs.replace(verdict, replayer=self.verifier.replayer_of(actor))
 
     def _begin_digest(self, audit: Audit) -> None:
         actor = audit.actor_id
@@ -485,7 +481,7 @@ class Follower(Sessions, ABC):
         self._slot = slot
 
     def extra_state(self) -> bytes:
-        return self.verifier.snapshot(self.clock_ns, self.findings, self.batch_key(0))
+        return self.verifier.snapshot(self.clock_ns, self.findings)
 
     def on_session_expired(self, session_id: int, last: int) -> None:
         self._expired_sessions.add(session_id, last, self.time)
@@ -495,7 +491,6 @@ class Follower(Sessions, ABC):
 
     def restore_extra_state(self, data: bytes) -> None:
         self._expired_sessions = ExpiredSessions()  # a leader may have applied an expiry that was never committed
-        self.verifier = Verifier()
         self.unverified = {}
         self._unchecked = set()
         self._deferred_digest = self._comparison = None

@@ -86,6 +86,8 @@ class Replayed(NamedTuple):
 class Verifier:
     """One replica's record of what it has and has not reproduced. A stand-alone actor has the empty actor id.
 
+    Args:
+        own_id: returns a value that no other replica or incarnation has.
     Attributes:
         differences: the actors whose state may differ from the leader's, by actor id.
         exempt: the methods whose results vary, if release b1d32aa9 has listed them in a snapshot. It gave their calls
@@ -94,7 +96,8 @@ class Verifier:
             Replicas that share a replay cannot confirm each other (E9).
     """
 
-    def __init__(self) -> None:
+    def __init__(self, own_id: Callable[[], bytes] = bytes) -> None:
+        self._own_id = own_id
         self.differences: dict[str, Difference] = {}
         self.exempt: set[MethodNames] = set()
         self.replayers: dict[str, bytes] = {}
@@ -209,9 +212,13 @@ class Verifier:
         """Return the commands that each actor without a known difference has replayed since it matched a digest."""
         return {actor: (*calls,) for actor, calls in self._undigested.items() if actor not in self.differences}
 
-    def snapshot(self, clock_ns: int, findings: dict[str, str], own_id: bytes) -> bytes:
+    def replayer_of(self, actor: str) -> bytes:
+        """Return the id of the replica that has replayed the first of an actor's latest undigested commands."""
+        return self.replayers.get(actor) or self._own_id()
+
+    def snapshot(self, clock_ns: int, findings: dict[str, str]) -> bytes:
         """Serialize this record for a snapshot, together with the executor's clock and findings."""
-        undigested = {actor: (calls, self.replayers.get(actor, own_id)) for actor, calls in self.undigested().items()}
+        undigested = {actor: (calls, self.replayer_of(actor)) for actor, calls in self.undigested().items()}
         fields = clock_ns, findings, self.differences, ()
         return ENCODE((*fields, undigested) if undigested else fields)
 
