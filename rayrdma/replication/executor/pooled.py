@@ -31,7 +31,6 @@ from rayrdma.replication.consensus.interface import (
     StateTooLarge,
 )
 from rayrdma.replication.consensus.sessions import replaced
-from rayrdma.replication.executor.apparent_writes import seems_to_write
 from rayrdma.replication.executor.auditor import Host
 from rayrdma.replication.executor.check_policy import CHEAP_CHECK_BYTES, is_cheap
 from rayrdma.replication.executor.commands import (
@@ -53,9 +52,7 @@ from rayrdma.replication.executor.member_checks import (
     missing_module_refusal,
 )
 from rayrdma.replication.executor.old_moves import DIVERT_SESSION, replay_diversion
-from rayrdma.replication.executor.read_checks import ReadChecks
 from rayrdma.replication.executor.savepoint import Savepoint
-from rayrdma.replication.executor.writing_lines import WritingLines
 from rayrdma.replication.pools.markers import ExecutionMarkers
 from rayrdma.replication.pools.member_record import MemberRecord
 from rayrdma.replication.pools.member_table import LOAD_MEMBER_TIMEOUT_S, MAX_MEMBER_BYTES
@@ -70,6 +67,9 @@ from rayrdma.replication.pools.pool_machine import (
     START_MOVE,
     Pool,
 )
+from rayrdma.replication.reads.apparent_writes import seems_to_write
+from rayrdma.replication.reads.read_checks import ReadChecks
+from rayrdma.replication.reads.writing_lines import WritingLines
 from rayrdma.replication.serde.calls import error_in, may_import, pack, pack_exception
 from rayrdma.replication.serde.values import load
 from rayrdma.replication.state_machine.background_copy import copy_cost

@@ -38,7 +38,6 @@ from rayrdma.replication.consensus.sessions import Sessions, replaced
 from rayrdma.replication.consensus.snapshots import RENEWAL_SIZE_FACTOR
 from rayrdma.replication.coroutines.image import Image
 from rayrdma.replication.executor import check_policy
-from rayrdma.replication.executor.apparent_writes import seems_to_write
 from rayrdma.replication.executor.auditor import Host
 from rayrdma.replication.executor.commands import (
     Actors,
@@ -51,12 +50,13 @@ from rayrdma.replication.executor.commands import (
 from rayrdma.replication.executor.deferred_digest import digest_with_cost
 from rayrdma.replication.executor.executor import Executor, estimate_lifetime_ns
 from rayrdma.replication.executor.old_moves import CATCH_UP, replay_catch_up
-from rayrdma.replication.executor.read_checks import ReadChecks
 from rayrdma.replication.executor.savepoint import Saved, Savepoint
 from rayrdma.replication.executor.trial import copy_for_trial, reproduces
 from rayrdma.replication.inspection.calls import read_calls
 from rayrdma.replication.inspection.state import read_state
 from rayrdma.replication.pools.markers import ExecutionMarkers
+from rayrdma.replication.reads.apparent_writes import seems_to_write
+from rayrdma.replication.reads.read_checks import ReadChecks
 from rayrdma.replication.serde.calls import may_import, pack_exception
 from rayrdma.replication.serde.finalizers import FINALIZER_TIMEOUT_S
 from rayrdma.replication.serde.instance import load_state, pack_loadable_state, pack_state

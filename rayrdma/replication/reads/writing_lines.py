@@ -22,7 +22,7 @@ from types import CodeType, FrameType
 from typing import Any, NamedTuple, TypeAlias
 
 from rayrdma.model.source_location import is_library_file
-from rayrdma.replication.executor.apparent_writes import (
+from rayrdma.replication.reads.apparent_writes import (
     CHANGING_NAMES,
     LOOKUP_NAMES,
     Step,
@@ -31,7 +31,7 @@ from rayrdma.replication.executor.apparent_writes import (
     steps_in,
     unknown_calls,
 )
-from rayrdma.replication.executor.missing_keys import read_with_listener
+from rayrdma.replication.reads.missing_keys import read_with_listener
 from rayrdma.replication.serde.calls import error_in
 from rayrdma.replication.serde.paths import attributes_of
 from rayrdma.replication.serde.pickling import CloudPickler

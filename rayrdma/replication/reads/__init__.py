@@ -1,0 +1,1 @@
+"""The checks that a read-only method changes nothing."""
