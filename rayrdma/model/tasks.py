@@ -230,6 +230,7 @@ class Task(Completion[T]):
         if self.done or self.fenced:
             return
         self.fenced = True
+        self.waiter = None  # it will never be woken, and would form a cycle with this task
         if self.awaiting is not None:
             self.awaiting.leave(self)
             self._close()

@@ -186,7 +186,10 @@ class _Round:
             keeper.finish()
             observation = replace(observe(kernel), _beginning=keeper.beginning, _shortage=self._shortage)
             missing = without_effect(missing, kernel, keeper.activity)
-            return SimulatedRound(observation, choices, round_is_over(kernel), kernel.events, missing)
+            simulated = SimulatedRound(observation, choices, round_is_over(kernel), kernel.events, missing)
+        if self._budget.used > MAX_UNCOLLECTED_BYTES:
+            kernel.discard()
+        return simulated
 
     def _handle_events(self, kernel: Kernel, may_continue: Callable[[], bool]) -> Choices | None:
         """Run the kernel to its end, and return the choices with which it can be replayed."""

@@ -125,8 +125,9 @@ class Kernel(Engine):
         self._fixed_delay = 1 if type(schedule) is Constant else 0  # saves a call for each message
         self._sized: Record | None = None  # the last message that was sent, because a broadcast is encoded once
         self._size = 0
-        # Bind these methods once, for speed: three in four events use one of them.
+        # Bind these methods once, for speed: nearly all events use one of them.
         self._on_effect, self._on_response, self._on_delivery = self._effect, self._response, self._delivery
+        self._on_timer = self._timer
         self._in_flight = self._on_effect, self._part, self._on_response, self._on_delivery, self._changed
         self.layout = list(regions if regions is not None else protocol.regions(n))
         named = {region.name: region for region in self.layout}
@@ -251,6 +252,18 @@ class Kernel(Engine):
         if first_error is not None:
             raise first_error
 
+    def discard(self) -> None:
+        """Drop the processes and memories of a closed kernel, which is then unusable.
+
+        Without their cycles, reference counting frees them ten times as fast as the garbage collector would.
+        """
+        for process in self.processes:
+            process.discard()
+        for table in self.processes, self.memories, self._protocols, self._started, self._queues:
+            table.clear()
+        self.trace = self._timers = self._watches = None
+        del self._omega, self._faults
+
     @property
     def quiescent(self) -> bool:
         """Whether no event is pending, so that nothing more can happen."""
@@ -345,7 +358,7 @@ class Kernel(Engine):
             return
         # A real process would poll the memory continuously instead of sleeping until it changes. A read that it issues
         # on waking therefore counts as already in flight, and gets a head start of one delay.
-        local = process.steps_locally and not process.delays_of(operation)
+        local = process.steps_locally and operation.memory == process.id and not process.delays_of(operation)
         head_start = 1 if process.woken_at == self.now and operation.kind in READ_KINDS and not local else 0
         if self.trace is not None:
             self.trace.append(
@@ -406,8 +419,9 @@ class Kernel(Engine):
     def start_timer(self, process: SimulatedProcess, sleep: Sleep, duration: float) -> None:
         if self._timers is not None and not process.byzantine:
             self._timers[process.id].add(sleep, process.id in self._started and self.has_finished(process.id))
-        duration = max(1, math.ceil(self._faults.skewed_duration(process.id, duration)))
-        self.at(self.now + duration, DELIVERY, self._timer, (process, sleep, process.current.depth))
+        due = self.now + max(1, math.ceil(self._faults.skewed_duration(process.id, duration)))
+        self.sequence += 1
+        self.push((due << 2 | DELIVERY, self.sequence, self._on_timer, (process, sleep, process.current.depth)))
 
     def decided(self, process: SimulatedProcess) -> None:
         decided = Decided(self.now, process.id, process.decision, process.decision_depth, process.slot)

@@ -98,6 +98,12 @@ class SimulatedProcess(Process):
         # continuously, so the reads that it issues on waking count as already in flight.
         self.woken_at = -1
 
+    def discard(self) -> None:
+        """Drop the tasks and waits, which all refer back to this process. It is then unusable."""
+        del self._leading, self._receivers, self._elections, self._depositions, self._outstanding, self._queued
+        self.ready.clear()
+        self.current = None  # type: ignore[assignment]
+
     def leader(self) -> int:
         return self.omega
 
