@@ -26,6 +26,7 @@ from rayrdma.model.cached import cached_property
 from .boundary import Boundary
 from .errors import NoSuchRegister, ProtocolError
 from .graph import Graph, reachable_memories
+from .inbox import MAX_SCANNED_ARRIVALS, Arrival, IndexedArrivals
 from .operations import (
     CHANGE_PERMISSION,
     COMPARE_AND_SWAP,
@@ -54,8 +55,6 @@ COUNTS_PER_INCARNATION = 1 << 40
 A process that restarts without its state counts from its incarnation number times this value, which is higher than any
 number that it used before.
 """
-Arrival = tuple[int, int, Record, int]
-"""A message that has not been received: its number in the order of arrival, its sender, itself and its depth."""
 MAX_LISTED_MEMORIES = 64
 """With more memories, a process keeps entries only for those that it uses. Lists would take n² words in all."""
 
@@ -110,7 +109,7 @@ class Process(WaitContext):
         self._outstanding: list[Operation | None] = _table_by_memory(memories)
         self._queued: list[deque[Operation] | None] = _table_by_memory(memories)
         # The messages that have not been received, by type, so that a `receive` does not scan those of other types.
-        self._inbox: dict[type[Record], deque[Arrival]] = {}
+        self._inbox: dict[type[Record], deque[Arrival] | IndexedArrivals] = {}
         self._arrivals = 0
         self._receivers: list[Receive] = []
         self._elections: list[Leadership] = []
@@ -325,7 +324,7 @@ class Process(WaitContext):
         oldest = None
         for kind, arrivals in self._inbox.items():
             if issubclass(kind, types):
-                first = arrivals[0] if sender is None else next((each for each in arrivals if each[1] == sender), None)
+                first = next(iter(arrivals)) if sender is None else self._oldest_from(kind, sender)
                 if first is not None and (oldest is None or first[0] < oldest[0]):
                     oldest = first
         if oldest is not None:
@@ -334,6 +333,14 @@ class Process(WaitContext):
             if not self._inbox[kind]:
                 del self._inbox[kind]
         return oldest
+
+    def _oldest_from(self, kind: type[Record], sender: int) -> Arrival | None:
+        arrivals = self._inbox[kind]
+        if isinstance(arrivals, deque):
+            if len(arrivals) <= MAX_SCANNED_ARRIVALS:
+                return next((each for each in arrivals if each[1] == sender), None)
+            arrivals = self._inbox[kind] = IndexedArrivals(arrivals)
+        return arrivals.oldest_from(sender)
 
     def has_message(self, kind: type[Record]) -> bool:
         """Return whether a message of this type has arrived and has not been received yet."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import sys
 import tracemalloc
+from itertools import product
 from pathlib import Path
 from unittest.mock import patch
 
@@ -96,6 +97,26 @@ class Starved(Protocol):
         await self.process.receive(Ball, quorum=self.process.n)
 
 
+class RollCall(Protocol):
+    """Process 0 takes one message of each process in the reverse order of their arrival, and then the others."""
+
+    name, messages = "roll-call", (Ball,)
+    needs_memories = False
+
+    async def propose(self, value):
+        process = self.process
+        for number in range(3):
+            process.send(0, Ball(number))
+        process.decide("v0")
+        if process.id == 0:
+            await process.sleep(5)
+            for number, sender in product(range(2), reversed(range(process.n))):
+                assert await process.receive(Ball, sender=sender) == (sender, Ball(number))
+            for sender in range(process.n):
+                assert await process.receive(Ball) == (sender, Ball(2))
+            assert not process.has_message(Ball)
+
+
 class Chatty(Protocol):
     """It decides at once, and then its messages circle for ever."""
 
@@ -165,6 +186,7 @@ SYSTEMS = {
     "memories": lambda n: on_ring(Neighbourly, n, [Crash(memory=id, at=After("write", 2)) for id in range(n)]),
     "a partition": lambda n: on_ring(Neighbourly, n, [halves(n)]),
     "blocked": lambda n: Experiment(Starved, scaling=ScalingConfig(n)),
+    "by sender": lambda n: Experiment(RollCall, scaling=ScalingConfig(n)),
     "goes on": lambda n: Experiment(Chatty, scaling=ScalingConfig(n), run=RunConfig(max_events=2 * n)),
     "mm-paxos-linear": lambda n: on_ring("mm-paxos-linear", n, [Crash(process=0, at=3)]),
 }
