@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import gc
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
@@ -36,6 +36,7 @@ from .world import World
 
 K = TypeVar("K", bound=Kernel)
 EVERYTHING = Readers()
+MIN_DISCARDED_PROCESSES = 1000
 MAX_UNCOLLECTED_BYTES = 64 * 2**20
 """A run that has grown by more collects each round's kernel at once, because that garbage counts against its budget."""
 
@@ -181,15 +182,21 @@ class _Round:
         kernel.holds_starts = has_pauses(scenario) if replayed is None else replayed.holds_starts
         keeper = TraceKeeper(kernel, self._readers, scenario.faults)
         on_start()
-        with kernel.shared_state.guard(), Watchdog(), closing(kernel):
+        with self._discarding(kernel), kernel.shared_state.guard(), Watchdog(), closing(kernel):
             choices = self._handle_events(kernel, partial(self._may_continue, keeper))
             keeper.finish()
             observation = replace(observe(kernel), _beginning=keeper.beginning, _shortage=self._shortage)
             missing = without_effect(missing, kernel, keeper.activity)
-            simulated = SimulatedRound(observation, choices, round_is_over(kernel), kernel.events, missing)
-        if self._budget.used > MAX_UNCOLLECTED_BYTES:
-            kernel.discard()
-        return simulated
+            return SimulatedRound(observation, choices, round_is_over(kernel), kernel.events, missing)
+
+    @contextmanager
+    def _discarding(self, kernel: Kernel) -> Iterator[None]:
+        """Free a large kernel at the end. After Ctrl-C, the garbage collector would take many seconds for that."""
+        try:
+            yield
+        finally:
+            if len(kernel.processes) >= MIN_DISCARDED_PROCESSES:
+                kernel.discard()
 
     def _handle_events(self, kernel: Kernel, may_continue: Callable[[], bool]) -> Choices | None:
         """Run the kernel to its end, and return the choices with which it can be replayed."""
