@@ -13,6 +13,7 @@ import os
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
+from itertools import pairwise
 from typing import Any
 
 import numpy as np
@@ -157,7 +158,8 @@ class Topology:
         Args:
             resilience: the maximum number of crashes that cannot partition the system, for protocols that need it.
         """
-        rows = tuple(tuple(self.neighbours(process).tolist()) for process in range(self.n))
+        members = np.arange(self.n).astype(object)[self.indices].tolist()  # all rows share one object for each id
+        rows = tuple(tuple(members[start:end]) for start, end in pairwise(self.indptr.tolist()))
         return Graph(rows, self.name, resilience, self.names)
 
     def matrix(self) -> Any:

@@ -35,14 +35,14 @@ class Graph:
     names: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
-        sets = [set(members) for members in self.neighbours]
+        n, sets = self.n, [set(members) for members in self.neighbours]
         for process, members in enumerate(self.neighbours):
             if process in sets[process]:
                 raise UsageError(f"process {process} cannot be its own neighbour in {self.name}")
             if sorted(sets[process]) != list(members):
                 raise UsageError(f"the neighbours of process {process} in {self.name} are not in ascending order")
             for other in members:
-                if not 0 <= other < self.n or process not in sets[other]:
+                if not 0 <= other < n or process not in sets[other]:
                     raise UsageError(f"{self.name} joins process {process} to {other}, but not {other} to {process}")
 
     @property

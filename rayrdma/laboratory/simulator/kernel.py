@@ -208,7 +208,7 @@ class Kernel(Engine):
             queue = queues[keys[0]]
             key, _, handler, argument = queue.popleft()
             if not queue:
-                del queues[heappop(keys)]
+                self._spare_queues.append(queues.pop(heappop(keys)))
             self.now = key >> 2
             handler(argument)
         return count

@@ -58,7 +58,7 @@ class VirtualClock:
     """
 
     # Use slots, because CPython's lookups are slow on an object with more than 30 entries in its __dict__.
-    __slots__ = ("_keys", "_queues", "now", "push", "sequence", "trace", "world")
+    __slots__ = ("_keys", "_queues", "_spare_queues", "now", "push", "sequence", "trace", "world")
 
     def __init__(self, world: World, trace: bool) -> None:
         self.world = world
@@ -66,6 +66,7 @@ class VirtualClock:
         self.trace: list[Event] | None = [] if trace else None
         self.sequence = 0
         self._queues: dict[int, deque[Entry]] = {}  # none of them is empty
+        self._spare_queues: list[deque[Entry]] = []  # creating one would be a fifth of a lone event's cost
         self._keys: list[int] = []
         self.push: Callable[[Entry], None] = self._enqueue
 
@@ -74,7 +75,8 @@ class VirtualClock:
         if key in self._queues:
             self._queues[key].append(entry)
         else:
-            self._queues[key] = deque((entry,))
+            queue = self._queues[key] = self._spare_queues.pop() if self._spare_queues else deque()
+            queue.append(entry)
             heappush(self._keys, key)
 
     def at(self, time: int, rank: int, handler: Any, argument: Any) -> None:
