@@ -259,8 +259,7 @@ class Kernel(Engine):
         """
         for process in self.processes:
             process.discard()
-        for table in self.processes, self.memories, self._protocols, self._started, self._queues:
-            table.clear()
+        self.processes, self.memories, self._protocols, self._started, self._queues = [], [], [], {}, {}
         self.trace = self._timers = self._watches = None
         del self._omega, self._faults
 
