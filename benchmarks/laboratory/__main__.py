@@ -12,6 +12,7 @@ Each figure is the median of three runs. Only the figures within a row are compa
 
 import argparse
 import gc
+import sys
 from dataclasses import replace
 from importlib.metadata import version
 from platform import python_version
@@ -21,15 +22,15 @@ from benchmarks import page
 from benchmarks.harness import CORES, cpu_seconds, stock_ray
 from benchmarks.laboratory import on_asyncio, on_ray, on_rayrdma, on_simpy
 from benchmarks.laboratory.workloads import Workload
-from benchmarks.tables import table
+from benchmarks.tables import line, table
 
 RUNS = 3
 SIMULATED = (
-    Workload("ring", 100, 3000),
-    Workload("rounds", 300, 6),
-    Workload("flood", 10_000, 6),
-    Workload("registers", 100, 1000),
-    Workload("timers", 100, 1000),
+    Workload("ring", 100, 2000),
+    Workload("rounds", 300, 3),
+    Workload("flood", 10_000, 3),
+    Workload("registers", 100, 500),
+    Workload("timers", 100, 500),
 )
 LIVE = (
     Workload("ring", 10, 500),
@@ -51,9 +52,12 @@ def cpu_seconds_of(simulate, workload):
     # A small run loads the modules, and starts rayrdma's second process, which is kept only for a moment.
     simulate(Workload(workload.name, 10, 1))
     gc.collect()
+    gc.freeze()  # or each collection would also visit the modules that only this script has imported
     began = sum(cpu_seconds().values())
     simulate(workload)
-    return sum(cpu_seconds().values()) - began
+    seconds = sum(cpu_seconds().values()) - began
+    gc.unfreeze()
+    return seconds
 
 
 def rate(workload, seconds):
@@ -76,13 +80,21 @@ def live_row(workload, runs=RUNS):
     return workload.label, ours, ours / rate(shorter, on_ray.time_runs(shorter, runs)), ours / tasks
 
 
+def rows(measure, workloads):
+    """Yield the row of each workload, and show it at once, because a table takes minutes."""
+    for workload in workloads:
+        row = measure(workload)
+        print("measured", line(row), file=sys.stderr)
+        yield row
+
+
 def simulated_table():
-    return table(SIMULATED_HEADER, map(simulated_row, SIMULATED))
+    return table(SIMULATED_HEADER, rows(simulated_row, SIMULATED))
 
 
 def live_table():
     with stock_ray():
-        return table(LIVE_HEADER, map(live_row, LIVE))
+        return table(LIVE_HEADER, rows(live_row, LIVE))
 
 
 def write_page(root, commit, tables):
