@@ -28,6 +28,7 @@ class SimulatedOmega:
         self._schedule = schedule
         self._processes = processes
         self._accurate = False
+        self._looked_at: int | None = None  # the time of the last look, or None if a fault has come since
         self.network = Network()
         # Processes on the same sides of all partitions form a group, and get the same leader.
         self._groups: list[deque[SimulatedProcess]] = []
@@ -49,6 +50,7 @@ class SimulatedOmega:
 
         Omega recomputes its output after the schedule's detection delay, provided that it has stabilised by then.
         """
+        self._looked_at = None
         self._timeline.at(self._timeline.now + self._schedule.detection, FAULT, self._look, None)
 
     def elect(self, output: tuple[int, int]) -> None:
@@ -58,7 +60,7 @@ class SimulatedOmega:
 
     def stabilise(self, _: None) -> None:
         """Make Omega accurate from now on, and send every process its correct leader."""
-        self._accurate = True
+        self._accurate, self._looked_at = True, self._timeline.now
         if not self._groups:
             self._form_groups()
         up = sorted(first for group in self._groups if (first := _first_up(group)) is not None)
@@ -89,7 +91,7 @@ class SimulatedOmega:
         return leader if leader in up else None
 
     def _look(self, _: None) -> None:
-        if self._accurate:
+        if self._accurate and self._looked_at != self._timeline.now:  # simultaneous faults need only one look
             self.stabilise(None)
 
     def _set_leader(self, number: int, leader: int) -> None:

@@ -182,6 +182,7 @@ SYSTEMS = {
     "crashes at the start": lambda n: on_ring(Neighbourly, n, [CrashSet("random", 0.5)]),
     "crashes one by one": lambda n: on_ring(Neighbourly, n, [Crash(process=id, at=id) for id in range(1, n, 2)]),
     "pauses": lambda n: on_ring(Neighbourly, n, [Pause(id, id, id + 3) for id in range(1, n)]),
+    "one long pause": lambda n: on_ring(Neighbourly, n, [Pause(id, 1, 9) for id in range(n - 1)]),
     "restarts": lambda n: on_ring(Neighbourly, n, [Restart(id, 2) for id in range(n)]),
     "memories": lambda n: on_ring(Neighbourly, n, [Crash(memory=id, at=After("write", 2)) for id in range(n)]),
     "a partition": lambda n: on_ring(Neighbourly, n, [halves(n)]),
