@@ -115,7 +115,7 @@ def test_a_run_that_is_accepted_by_chance_is_replayed_with_any_hash_seed(file):
 
 def test_the_replay_of_an_unchecked_recording_names_the_cause(file):
     record = (
-        "import rayrdma, rayrdma.laboratory.experiment as e; e.check_repeatable = lambda *_: None;"
+        "import rayrdma, rayrdma.laboratory.experiment as e; e.check_repeatable = lambda *_, **__: None;"
         "rayrdma.Experiment('hashing.py:Early', run=rayrdma.RunConfig(storage='.')).run()"
     )
     assert python(file.parent, "-c", record, hash_seed=99).returncode == 0
