@@ -15,8 +15,8 @@ from typing import Any
 
 from rayrdma.replication.serde.builtin_classes import set_member
 
-Listener = Callable[[FrameType], None]
-"""Gets the frame that looks the key up. If it raises, the key is not added."""
+Listener = Callable[[FrameType, object], None]
+"""Gets the frame that looks the key up, and the table. If it raises, the key is not added."""
 _MEMBERS = vars(defaultdict)
 _ORIGINAL = _MEMBERS["__missing__"]
 _listeners: dict[int, Listener] = {}  # by thread
@@ -26,12 +26,16 @@ class _Trap:
     # A function would lie between the user's frame and the factory's, and hide the latter from a write's hook.
     def __get__(self, table: object, owner: type) -> Any:
         if table is not None and (listener := _listeners.get(get_ident())) is not None:
-            listener(_getframe(1))
+            listener(_getframe(1), table)
         elif not _listeners:
             set_member(defaultdict, "__missing__", _ORIGINAL)
             if _listeners:  # another thread has just started a read
                 set_member(defaultdict, "__missing__", self)
         return _ORIGINAL.__get__(table, owner)
+
+
+_TRAP = _Trap()
+"""It is never freed, because other threads may find it in Python's method cache while `set_member` removes it."""
 
 
 def read_with_listener(read: Callable[[], bytes], listener: Listener) -> bytes:
@@ -40,7 +44,7 @@ def read_with_listener(read: Callable[[], bytes], listener: Listener) -> bytes:
     _listeners[thread] = listener
     try:
         if _MEMBERS["__missing__"] is _ORIGINAL:
-            set_member(defaultdict, "__missing__", _Trap())
+            set_member(defaultdict, "__missing__", _TRAP)
         return read()
     finally:
         if outer is None:

@@ -5,8 +5,10 @@ the state to a library. The lines come from the bytecode of the functions that t
 is not traced. If the dry run passes, each place that it has reached is trusted from then on, unless it has written to a
 part of the state. Such a write has changed nothing only by chance, so it needs a dry run whenever it is reached.
 
+A stop would leave a cache half filled. So a read that has written to one is only stopped before a store into the state.
+
 CPython has no write barrier, so two changes are left to the due reads: one that a library makes on some calls from a
-line but not on the first, and one by a line whose variable has first held the read's own object.
+line or after such a write, and one by a line whose variable has first held the read's own object.
 """
 
 from __future__ import annotations
@@ -40,12 +42,12 @@ from rayrdma.replication.serde.records import pickles_itself
 from rayrdma.replication.serde.state import state_pieces
 
 Path: TypeAlias = tuple[str, ...]
-"""How code has got a value: a variable's name, followed by attributes, `_ITEM`s and `_RESULT`s."""
+"""How code has got a value: a variable's name or `_GLOBAL`, followed by attributes, `_ITEM`s and `_RESULT`s."""
 _Function: TypeAlias = tuple[str, int]
 """A function's name and first line. An id would not do, because a script's class gets new code with each load."""
 _Line: TypeAlias = tuple[_Function, int]
 _function_of: Callable[[CodeType], _Function] = attrgetter("co_qualname", "co_firstlineno")
-_ITEM, _RESULT = "[]", "()"
+_ITEM, _RESULT, _GLOBAL = "[]", "()", "<global>"
 _CONTAINERS = MutableMapping, MutableSequence, MutableSet
 _CHANGING_METHODS = CHANGING_NAMES | {"difference_update", "intersection_update", "symmetric_difference_update"}
 _CHANGING_FUNCTIONS = frozenset({"heapify", "heappop", "heappush", "heapreplace", "insort", "shuffle"})
@@ -80,11 +82,13 @@ class WritingLines:
         self._lines, self._method = lines, _function_of(code[0])
         self._with_finally = {*map(_function_of, filter(_handles_everything, code))}
         self._trusted_misses: set[frozenset[tuple[_Function, int]]] = set()
-        self._is_stopped = False
+        # Once such a line is trusted, it has written to something that outlives the read but is not stored.
+        self._caching = {line for line in lines if any(each.target[0] in ("self", _GLOBAL) for each in lines[line])}
+        self._is_stopped = self._may_have_cached = False
         self._distrust({*lines})
 
     def _distrust(self, lines: set[_Line]) -> None:
-        self.untrusted, self._traced = lines, {function for function, _ in lines}
+        self.untrusted, self._traced = lines, {function for function, _ in lines | self._caching}
         # A ``finally`` block would write while the read is being stopped, so it stops before such a function.
         self._unstoppable = self._with_finally if any(map(self._lines.get, lines)) else set()
 
@@ -95,49 +99,67 @@ class WritingLines:
             instance: None for a pooled actor that is not loaded.
         """
         # A debugger or coverage would miss the read if its tracer were replaced.
-        if self.untrusted and (instance is None or gettrace() is not None):
+        if (self.untrusted and gettrace() is not None) or (self._traced and instance is None):
             return checked()
         self._is_stopped = False
+        self._may_have_cached = bool(self._caching) and not self.untrusted  # without a tracer, nothing tells when
+        read = partial(self._trace, instance, unchecked) if self.untrusted else unchecked
         # A thread that gets signals takes the exception for an interruption, and not for the read's result.
         try:
-            result = read_with_listener(partial(self._trace, unchecked) if self.untrusted else unchecked, self._on_miss)
+            result = read_with_listener(read, partial(self._on_miss, instance))
             if not self._is_stopped:
                 return result
         except _Stopped:
             pass
         return checked() if instance is None else self._learn(instance, checked)
 
-    def _stop(self) -> None:
-        self._is_stopped = True
-        raise _Stopped
+    def _stop_before(self, changed: list[Any], instance: Any) -> None:
+        """Stop the read, unless it may be filling a cache and none of the objects to be changed is in the state."""
+        if not self._may_have_cached or _ids_in_state(instance, {*map(id, changed)}):
+            self._is_stopped = True
+            raise _Stopped
 
-    def _on_miss(self, frame: FrameType) -> None:
+    def _on_miss(self, instance: Any, frame: FrameType, table: object) -> None:
         if (site := self._site_of(frame)) and site not in self._trusted_misses:
-            self._stop()
+            self._stop_before([table], instance)
+            self._trusted_misses.add(site)
 
     def _site_of(self, frame: FrameType | None) -> frozenset[tuple[_Function, int]] | None:
         """Return the instructions that have led from the method to a frame, or None if that works for rayrdma."""
         site = []
         while frame is not None and not str(frame.f_globals.get("__name__")).startswith("rayrdma."):
+            if frame.f_code.co_name == "<module>":  # an import that was stopped would repeat its effects
+                break
             site.append((function := _function_of(frame.f_code), frame.f_lasti))
             if function == self._method:
                 return frozenset(site)  # so that recursion does not produce ever new ones
             frame = frame.f_back
         return None
 
-    def _trace(self, read: Callable[[], bytes]) -> bytes:
-        untrusted, traced, unstoppable = self.untrusted, self._traced, self._unstoppable
+    def _trace(self, instance: Any, read: Callable[[], bytes]) -> bytes:
+        untrusted, traced, unstoppable, caching = self.untrusted, self._traced, self._unstoppable, self._caching
+        storing: FrameType | None = None  # the frame that is on a caching line, which is complete at its next event
 
         def on_call(frame: FrameType, event: str, _: Any) -> Any:
             if (key := _function_of(frame.f_code)) in unstoppable:
-                self._stop()
+                self._stop_before([], instance)
             return partial(on_line, key) if key in traced else None
 
         def on_line(key: _Function, frame: FrameType, event: str, _: Any) -> None:
-            if (key, frame.f_lineno) in untrusted and event == "line":
-                self._stop()
+            nonlocal storing
+            if frame is storing:
+                self._may_have_cached = True
+            if (line := (key, frame.f_lineno)) in untrusted and event == "line":
+                self._stop_before(changed := self._changed_at(line, frame, instance), instance)
+                if changed:
+                    untrusted.remove(line)
+            if line in caching:
+                storing = frame
 
         return _with_tracer(on_call, read)
+
+    def _changed_at(self, line: _Line, frame: FrameType, instance: Any) -> list[Any]:
+        return [part for write in self._lines[line] for part in _changed_by(write, frame.f_locals, instance)]
 
     def _learn(self, instance: Any, checked: Callable[[], bytes]) -> bytes:
         """Return the result of ``checked``. If its dry run passes, decide anew about each place that it has reached."""
@@ -146,12 +168,12 @@ class WritingLines:
 
         def on_event(frame: FrameType, event: str, _: Any) -> Any:
             if event == "line" and (line := (_function_of(frame.f_code), frame.f_lineno)) in self._lines:
-                parts = (part for write in self._lines[line] for part in _changed_by(write, frame.f_locals, instance))
+                parts = self._changed_at(line, frame, instance)
                 targets.setdefault(line, {}).update((id(part), part) for part in parts)
             return on_event if _function_of(frame.f_code) in functions else None
 
         read = partial(_with_tracer, on_event, checked) if gettrace() is None else checked
-        result = read_with_listener(read, lambda frame: misses.append(self._site_of(frame)))
+        result = read_with_listener(read, lambda frame, _: misses.append(self._site_of(frame)))
         if "is read-only but changes" not in error_in(result):
             self._trusted_misses.update(filter(None, misses))
             found = _ids_in_state(instance, {key for parts in targets.values() for key in parts})
@@ -204,6 +226,9 @@ def _writes_in(code: CodeType, steps: list[Step], calling: set[int | None], is_r
     fresh = fresh_variables(code, steps)
     lines: dict[int, list[_Write]] = {}
     for index, step in enumerate(steps):
+        is_global = step.opname == "LOAD_GLOBAL" and _follow(steps, index)[2] is not None
+        if step.line and (is_global or step.opname == "STORE_GLOBAL"):
+            lines.setdefault(step.line, []).append(_Write((_GLOBAL,), True))
         if step.opname not in ("LOAD_FAST", "LOAD_DEREF") or not step.line:
             continue
         rest, end, is_store = _follow(steps, index)

@@ -3,6 +3,7 @@
 import heapq
 import random
 import sys
+import weakref
 from collections import UserDict, defaultdict
 from dataclasses import dataclass
 from types import MethodDescriptorType
@@ -350,3 +351,88 @@ def test_a_read_is_stopped_on_a_thread_that_gets_signals():
         sessions.read("rarely", pack(("not",)))
     with pytest.raises(rayrdma.UsageError, match="is read-only but changes"):
         unpack(sessions.read("rarely", pack(("attribute",))))
+
+
+index_cache = {}
+
+
+class Words(Caching):
+    @rayrdma.read
+    def by_attribute(self, text):
+        if text not in self.cache:
+            self.cache[text] = index = defaultdict(list)
+            for word in text.split():
+                index[word[0]].append(word)
+        return dict(self.cache[text])
+
+    @rayrdma.read
+    def after_caching(self, key):
+        self.cache[key] = key
+        if key == "line":
+            self.n += 1
+        return self.groups[key] if key == "miss" else None
+
+    @rayrdma.read
+    def by_default(self, text):
+        if text not in index_cache:
+            index_cache[text] = index = defaultdict(list)
+            for word in text.split():
+                index[word[0]].append(word)
+        return dict(index_cache[text])
+
+    @rayrdma.read
+    def by_branch(self, text):
+        if text not in index_cache:
+            index = index_cache.setdefault(text, {})
+            for word in text.split():
+                if word.startswith("a"):
+                    index["a"] = [word]
+                else:
+                    index[word[0]] = [word]
+        return index_cache[text]
+
+    @rayrdma.read
+    def by_import(self, texts):
+        if texts:
+            import registering
+
+            return registering.names[texts[0]]
+
+
+@pytest.mark.parametrize("method", ["by_attribute", "by_default", "by_branch"])
+def test_no_read_is_stopped_while_it_fills_a_cache(method):
+    index_cache.clear()
+    sessions = LedActor(Words).sessions
+    for text in "", "", " ", "", "ant", "axe bee", "cat":
+        assert unpack(sessions.read(method, pack((text,)))) == {word[0]: [word] for word in text.split()}
+
+
+@pytest.mark.parametrize("key", ["line", "miss"])
+def test_a_change_is_refused_after_a_write_to_a_cache(key):
+    sessions = LedActor(Words).sessions
+    for _ in range(4):
+        sessions.read("after_caching", pack(("",)))
+    with pytest.raises(rayrdma.UsageError, match="is read-only but changes"):
+        unpack(sessions.read("after_caching", pack((key,))))
+    assert (sessions.machine.value.n, sessions.machine.value.groups) == (0, {"": []})
+
+
+def test_no_read_is_stopped_while_it_imports_a_module(tmp_path, monkeypatch):
+    source = "import collections, sys\nsys.imports += 1\nnames = collections.defaultdict(int)\nnames['a'] += 1"
+    (tmp_path / "registering.py").write_text(source)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(sys, "imports", 0, raising=False)
+    sessions = LedActor(Words).sessions
+    assert [unpack(sessions.read("by_import", pack((texts,)))) for texts in ("", "", "a")] == [None, None, 1]
+    del sys.modules["registering"]
+    assert sys.imports == 1
+
+
+def test_the_trap_outlives_its_removal():
+    # Until a change of the class is complete, other threads find the trap in a cache that holds no reference.
+    sessions = LedActor(Shop).sessions
+    for _ in range(3):
+        sessions.read("nested", pack(("",)))
+    trap = weakref.ref(vars(defaultdict)["__missing__"])
+    assert defaultdict(int)["key"] == 0
+    assert trap() is not None
