@@ -16,6 +16,7 @@ from rayrdma.actors.replicated.code.shipped_modules import Source, file_checksum
 LOCATORS = "__file__", "__path__", "importlib", "pkgutil"
 """Code that has none of these words does not look for files beside its modules."""
 _JOINING_METHODS = "joinpath", "with_name", "glob", "rglob"
+_PATH_CALLS = "Path", "PurePath", "join", "abspath", "realpath", "listdir", "scandir", "walk"
 
 
 class DataFile(NamedTuple):
@@ -121,9 +122,14 @@ def upgrade_problem(old: Iterable[DataFile], new: Iterable[DataFile]) -> str:
 
 def stale_relative_path(sources: Mapping[str, Source]) -> str:
     """Return a relative path by which a release would open another file than its own here, or an empty string."""
+    has_base = any(word in text for text, *_ in sources.values() for word in LOCATORS)
     for module, (text, file, *_) in sorted(sources.items()):
-        root = Path(import_root(module, file))
-        for path in _with_named_files(root, _relative_paths(text), _path_parts(text)):
+        root, nodes = Path(import_root(module, file)), [*ast.walk(ast.parse(text))]
+        paths = folders = _relative_paths(text, nodes)
+        if has_base:  # a bare word may then name a package, or follow a directory that another module has located
+            calls = [each for each in nodes if _called_name(each) in _PATH_CALLS]
+            folders = [*_literals(_first_arguments(calls, nodes)), *(each for each in paths if "/" in each)]
+        for path in (*paths, *_files_below(root, folders, _path_parts(text))):
             with suppress(OSError, ValueError):  # a string need not be a valid path
                 are_two = Path(path).is_file() and (root / path).is_file() and not (root / path).samefile(path)
                 if are_two and file_checksum(root / path) != file_checksum(Path(path)):
@@ -131,10 +137,9 @@ def stale_relative_path(sources: Mapping[str, Source]) -> str:
     return ""
 
 
-def _with_named_files(root: Path, paths: list[str], names: frozenset[str]) -> Iterator[str]:
-    """Yield some paths, and the files below them that ``names`` has, if only by their suffix or a pattern for that."""
+def _files_below(root: Path, paths: list[str], names: frozenset[str]) -> Iterator[str]:
+    """Yield the files below some paths that ``names`` has, if only by their suffix or a pattern for that."""
     for path in paths:
-        yield path
         if path.strip("./") and not os.path.isabs(path) and os.path.isdir(root / path):
             # A word such as "data" may only happen to be a directory's name, so not all of its files count.
             patterns = (f"*{name.lstrip('*')}" for name in names if re.fullmatch(r"\*?\.(?!py$)\w+", name))
@@ -143,16 +148,29 @@ def _with_named_files(root: Path, paths: list[str], names: frozenset[str]) -> It
                 yield str(file.relative_to(root))
 
 
-def _relative_paths(text: str) -> list[str]:
+def _relative_paths(text: str, nodes: list[ast.AST]) -> list[str]:
     """Return the literals that a module may use as paths without joining them to a directory."""
-    nodes = [*ast.walk(ast.parse(text))]
     if any(word in text for word in LOCATORS):  # only the first argument of a call is certain to come first
-        calls = (each for each in nodes if isinstance(each, ast.Call) and each.args)
-        firsts = [each.args[0] for each in calls if getattr(each.func, "attr", "") not in _JOINING_METHODS]
-        names = {each.id for each in firsts if isinstance(each, ast.Name)}
-        assignments = (each for each in nodes if isinstance(each, ast.Assign))
-        firsts += (each.value for each in assignments if getattr(each.targets[0], "id", "") in names)
-        nodes = [each.values[0] if isinstance(each, ast.JoinedStr) and each.values else each for each in firsts]
+        calls = [each for each in nodes if getattr(getattr(each, "func", None), "attr", "") not in _JOINING_METHODS]
+        nodes = _first_arguments(calls, nodes)
+    return _literals(nodes)
+
+
+def _called_name(node: ast.AST) -> str:
+    function = getattr(node, "func", None)
+    return getattr(function, "attr", "") or getattr(function, "id", "")
+
+
+def _first_arguments(calls: list[ast.AST], nodes: list[ast.AST]) -> list[ast.AST]:
+    """Return how the first argument of each call begins. ``nodes`` has the assignments to those that are variables."""
+    firsts = [each.args[0] for each in calls if isinstance(each, ast.Call) and each.args]
+    names = {each.id for each in firsts if isinstance(each, ast.Name)}
+    assignments = (each for each in nodes if isinstance(each, ast.Assign))
+    firsts += (each.value for each in assignments if getattr(each.targets[0], "id", "") in names)
+    return [each.values[0] if isinstance(each, ast.JoinedStr) and each.values else each for each in firsts]
+
+
+def _literals(nodes: list[ast.AST]) -> list[str]:
     values = (each.value for each in nodes if isinstance(each, ast.Constant))
     return sorted({each for each in values if isinstance(each, str) and not each.endswith(".py")})
 

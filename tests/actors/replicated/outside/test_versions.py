@@ -318,6 +318,11 @@ def test_an_upgrade_is_refused_if_a_relative_path_leads_to_the_older_file(tmp_pa
         ('Path("data").glob("*.txt")', True),
         ('import importlib; RATES = "data/rates.txt"; open(RATES)', True),
         ('Path(__file__).parent / "data" / "rates.txt"', False),
+        ('importlib.resources.files("data") / "rates.txt"', False),
+        ('Path(__file__).parent / "data" / "rates.txt", response.get("data")', False),
+        ('__file__; FOLDER = "data"; open(os.path.join(FOLDER, "rates.txt"))', True),
+        ('__file__; numpy.load(f"data/{name}.txt")', True),
+        ('import settings; settings.BASE / "data" / "rates.txt"', False),
         ('response["data"], "", ".", "/"', False),
     ],
 )
@@ -327,6 +332,8 @@ def test_a_relative_path_is_found_if_it_is_joined_from_parts(tmp_path, monkeypat
         (tmp_path / release / "data/rates.txt").write_text(release)
     monkeypatch.chdir(tmp_path / "old")
     sources = {"bazaar": (source, str(tmp_path / "new/bazaar.py"), None)}
+    if "import settings" in source:
+        sources["settings"] = "BASE = Path(__file__).parent", str(tmp_path / "new/settings.py"), None
     assert stale_relative_path(sources) == ("data/rates.txt" if is_stale else "")
 
 
