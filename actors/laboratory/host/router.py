@@ -90,6 +90,7 @@ class Router:
         # The latest message, which collects receivers for as long as its sender repeats it.
         self._open = -1, 0, b""
         self._receivers: list[int] = []
+        self._repeated: Record | None = None  # that message, if it cannot change and so needs no further encoding
         self._held: list[tuple[float, int, int, Envelope]] = []  # by partitions
         self._numbers = count()
         self._unchecked_bytes = 0
@@ -97,10 +98,12 @@ class Router:
 
     def send(self, sender: int, to: int, depth: int, message: Any) -> int:
         """Queue a message, which leaves at the next `flush` or sooner, and return its size in bytes."""
-        sent = sender, depth, ENCODE(message)
+        sent = sender, depth, self._open[2] if message is self._repeated else ENCODE(message)
         if sent != self._open or len(self._receivers) == MAX_RECEIVERS_PER_PARCEL:
             self._dispatch()
-            self._open = sent
+            self._open, self._repeated = sent, None
+        elif len(self._receivers) == 1 and is_immutable(message):
+            self._repeated = message
         self._receivers.append(to)
         return len(sent[2])
 

@@ -33,6 +33,7 @@ class Arena:
         (count,) = struct.unpack_from("q", mapping)
         index = memoryview(mapping)[WORD_BYTES : WORD_BYTES * (1 + 2 * count)].cast("q")
         self._ids, self._starts = index[:count], index[count:]
+        self._segments: dict[int, Segment] = {}
         self._parse_layout = cache(SegmentLayout.from_description)
 
     @classmethod
@@ -70,6 +71,11 @@ class Arena:
 
     def segment(self, id: int) -> Segment:
         """Return one of the memories. Its path does not exist, and only names the files of its long values."""
+        if id not in self._segments:
+            self._segments[id] = self._find(id)
+        return self._segments[id]
+
+    def _find(self, id: int) -> Segment:
         position = bisect_left(self._ids, id)
         if position == len(self._ids) or self._ids[position] != id:
             raise KeyError(f"{self.path} has no memory {id}")
