@@ -35,9 +35,9 @@ def bytes_available(usable_share: float = 1.0) -> int:
     return max(0, min(free - int(total * (1 - usable_share)) for free, total in limits))
 
 
-def private_bytes() -> int:
-    """Return the resident memory of this process, without mapped files and shared memory."""
-    resident_pages, shared_pages = map(int, Path("/proc/self/statm").read_text().split()[1:3])
+def private_bytes(pid: int | str = "self") -> int:
+    """Return the resident memory of a process, without mapped files and shared memory."""
+    resident_pages, shared_pages = map(int, Path(f"/proc/{pid}/statm").read_text().split()[1:3])
     return (resident_pages - shared_pages) * os.sysconf("SC_PAGE_SIZE")
 
 

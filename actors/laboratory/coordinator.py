@@ -24,6 +24,7 @@ from ray.exceptions import GetTimeoutError, RayActorError, RayError, RayTaskErro
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from rayrdma.actors.laboratory.coordinator_actor import CoordinatorActor
+from rayrdma.actors.laboratory.footprint import require_ram
 from rayrdma.actors.laboratory.observing import RoundRecord, observe
 from rayrdma.actors.laboratory.reports import InstanceReport
 from rayrdma.actors.laboratory.wiring import Wiring
@@ -39,8 +40,8 @@ from rayrdma.transports.links import CARRIER
 Activity = Callable[[str, int, int], object]
 """A callback for what a run is doing, how many parts of that are done, and how many there are."""
 ACTIVITY_INTERVAL_S = 1.0
-MAX_REGION_CONNECTIONS = 2_000_000
-"""The limit on a run's (process, memory, region) triples, each of which takes one to two kilobytes."""
+MAX_CONNECTIONS = 2_000_000
+"""The limit on a run's pairs of a process and a memory that it may access."""
 
 
 class Coordinator:
@@ -83,17 +84,23 @@ class Coordinator:
             show: called about once a second while the set-up or a round lasts.
         Raises:
             EnvironmentProblem: Ray is unreachable, or the cluster lacks a resource that the scenario needs.
-            UsageError: the scenario asks for a fault or a transport that this cluster cannot provide.
+            UsageError: the scenario asks for a fault or a transport that this cluster cannot provide, or does not fit
+                into its RAM.
         """
         for fault in scenario.faults:
             if isinstance(fault, LostCompletion | ClockSkew):
                 raise UsageError(f"fault {fault} is only supported in the simulator; use --engine sim")
-        _check_connections(scenario)
+        if scenario.pairs > MAX_CONNECTIONS:
+            raise UsageError(
+                f"this run needs {scenario.pairs:,} connections from processes to memories, and the limit on Ray is "
+                f"{MAX_CONNECTIONS:,}; use fewer processes, or a sparser graph (--topology random-regular)"
+            )
         wiring = Wiring.of(scenario)
         with ray_session(scenario.address):
             nodes = first_nodes(scenario.machines, scenario.needs)
-            known = {node["NodeID"]: node["NodeManagerAddress"] for node in ray.nodes()}
-            addresses = [known[node] for node in nodes]
+            known = {node["NodeID"]: node for node in ray.nodes()}
+            require_ram(scenario, [known[node] for node in nodes])
+            addresses = [known[node]["NodeManagerAddress"] for node in nodes]
             wiring = replace(wiring, tcp=len(set(addresses)) > 1)
             # Pin the coordinator to the first node. A run survives the loss of any node but that one and the driver's.
             on_first_node = NodeAffinitySchedulingStrategy(nodes[0], soft=False)
@@ -167,17 +174,6 @@ def count_machines(address: str | None, needs: Needs) -> Iterator[int]:
     """
     with ray_session(address):
         yield len(first_nodes(needs=needs))
-
-
-def _check_connections(scenario: Scenario) -> None:
-    """Raise UsageError if the set-up alone would exhaust a node's RAM."""
-    graph = scenario.graph
-    pairs = scenario.n * scenario.memories if graph is None else graph.n + sum(map(len, graph.neighbours))
-    if (count := pairs * len(scenario.regions())) > MAX_REGION_CONNECTIONS:
-        raise UsageError(
-            f"this run needs {count:,} connections from processes to regions, and the limit on Ray is "
-            f"{MAX_REGION_CONNECTIONS:,}; use fewer processes, or a sparser graph (--topology random-regular)"
-        )
 
 
 def _follow(call: Any, actor: Any, show: Activity | None) -> Any:

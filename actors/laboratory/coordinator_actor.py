@@ -21,12 +21,14 @@ from typing import Any
 import ray
 from ray.exceptions import GetTimeoutError, RayActorError
 
+from rayrdma.actors.laboratory.footprint import RamWatch
 from rayrdma.actors.laboratory.injector import FaultInjector
 from rayrdma.actors.laboratory.node_monitor import NodeMonitor
 from rayrdma.actors.laboratory.observing import NOT_TRACED, RoundRecord
 from rayrdma.actors.laboratory.participant_actor import collect_garbage_rarely
 from rayrdma.actors.laboratory.participants import Participant, Participants, get_setup_results
 from rayrdma.actors.laboratory.round_monitor import REPORT_GRACE_S, STATUS_INTERVAL_S, RoundMonitor
+from rayrdma.actors.laboratory.tracing.event_log import keeps_log
 from rayrdma.actors.laboratory.wiring import ActorTrace, Wiring
 from rayrdma.actors.process.sweeper import claim
 from rayrdma.actors.ray_support.cluster import Reaper
@@ -55,6 +57,7 @@ class CoordinatorHost:
         self._network = Network(self._scenario.faults)
         self._participants = Participants(replace(wiring, folder=directory), nodes)
         self._node_monitor = NodeMonitor(nodes)
+        self._ram_watch = RamWatch(self._participants, nodes)
         self._injector: FaultInjector | None = None
         self._round: RoundMonitor | None = None
         self._nodes = nodes
@@ -72,6 +75,7 @@ class CoordinatorHost:
         self._injector = FaultInjector(self._participants, self._scenario.faults)
         threading.Thread(target=self._participants.watch, name="watch", daemon=True).start()
         self._node_monitor.watch()
+        self._ram_watch.start()
         return connected
 
     def run_round(self, instance: int) -> RoundRecord:
@@ -99,6 +103,13 @@ class CoordinatorHost:
         if instance == self._scenario.rounds or not is_complete:
             self._participants.check_memories(is_unreachable)
         traces, why_no_trace = self._collect_traces(parties)
+        if sum(each.events for each in traces) > self._wiring.trace_limit:
+            traces, why_no_trace = (
+                [],
+                f"the trace has more than {self._wiring.trace_limit:,} events; raise --max-events",
+            )
+            if not keeps_log(self._scenario.protocol):  # each actor may have that many, which the driver cannot hold
+                reports = [replace(report, events=None) for report in reports]
         return RoundRecord(
             reports,
             effects=[each.effects for each in traces],
@@ -109,6 +120,7 @@ class CoordinatorHost:
             came_to_rest=monitor.rest.is_at_rest,
             uncounted=len(monitor.uncounted),
             losses=self._losses(),
+            shortage=self._ram_watch.shortage,
             files={name: digest for each in monitor.reported.values() for name, digest in each.files.items()},
         )
 
@@ -134,8 +146,6 @@ class CoordinatorHost:
         except (RayActorError, GetTimeoutError):
             return [], lost
         self._participants.dead_memories.update(memory for each in traces for memory in each.crashed_memories)
-        if sum(each.events for each in traces) > self._wiring.trace_limit:
-            return [], f"the trace has more than {self._wiring.trace_limit:,} events; raise --max-events"
         return traces, ""
 
     def _dead_memories(self, began_s: float) -> dict[int, float]:
@@ -198,6 +208,7 @@ class CoordinatorHost:
         if self._injector is not None:
             self._injector.timetable.close()
         self._node_monitor.close()
+        self._ram_watch.close()
         self._participants.close(self._node_monitor.is_unreachable)
         self._reaper.close()
         os.close(self._claim)

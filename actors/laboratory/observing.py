@@ -37,6 +37,7 @@ class RoundRecord(ByValue):
         came_to_rest: whether it has proved that the processes that had not returned would take no further step.
         uncounted: the number of correct processes whose costs were lost with their actors.
         losses: as in `Observation`.
+        shortage: why the round's actors were killed for lack of RAM, or an empty string.
         files: the digests of the files that the actors have used, if the scenario watches them.
     """
 
@@ -49,6 +50,7 @@ class RoundRecord(ByValue):
     came_to_rest: bool = False
     uncounted: int = 0
     losses: Sequence[str] = ()
+    shortage: str = ""
     files: Mapping[str, str] = field(default_factory=dict)
 
 
@@ -64,8 +66,8 @@ def observe(scenario: Scenario, record: RoundRecord) -> Observation:
     log = sorted(_of_correct_processes(own_events, byzantine), key=attrgetter("time"))
     unknown = dict.fromkeys(("trace", "log"), record.why_no_trace) if trace is None else {}
     present = [report for report in alive if not report.absent]
-    at_rest = record.came_to_rest or all(report.has_returned for report in present)
-    holdup = _find_holdup(scenario, record, present, at_rest)
+    at_rest = not record.shortage and (record.came_to_rest or all(report.has_returned for report in present))
+    holdup = None if record.shortage else _find_holdup(scenario, record, present, at_rest)
     waits = {report.process: report.waiting_for for report in present if not report.has_finished or report.holdup}
     ended = at_rest and holdup is None and len(present) == len(alive)
     if not ended:
@@ -101,6 +103,7 @@ def observe(scenario: Scenario, record: RoundRecord) -> Observation:
         losses=record.losses,
         holdup=holdup,
         late={} if holdup is None else waits,
+        _shortage=record.shortage,
         _count_costs=partial(count_costs, [each.spending for each in correct if each.spending], record.uncounted),
     )
 

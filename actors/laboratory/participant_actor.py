@@ -5,14 +5,35 @@ from __future__ import annotations
 import gc
 import os
 import threading
+from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import ray
 
 from rayrdma.actors.laboratory.devices import why_no_device
+from rayrdma.clusters.capacity import bytes_available, private_bytes
 
 OBJECTS_PER_PARTY = 10
+USABLE_SHARE = 0.95
+"""Ray kills workers once more than this share of a node's RAM is in use."""
+
+
+class Usage(NamedTuple):
+    """The bytes of a node's RAM that some processes take, and those that are free."""
+
+    used: int
+    free: int
+
+
+def measure_usage(pids: Iterable[int]) -> Usage:
+    """Return the usage of these processes on this node."""
+    used = 0
+    for pid in pids:
+        with suppress(OSError):  # it has just died
+            used += private_bytes(pid)
+    return Usage(used, bytes_available(USABLE_SHARE))
 
 
 def host_identity() -> str:
@@ -34,6 +55,10 @@ class ParticipantHost:
         """Return this actor's PID, Ray node id and host identity, and why it lacks an RDMA device, if it does."""
         node = ray.get_runtime_context().get_node_id()
         return {"pid": os.getpid(), "node": node, "host": host_identity(), "no_device": why_no_device()}
+
+    def measure_usage(self, pids: Iterable[int]) -> Usage:
+        """Return the RAM that some processes take on this actor's node, and what is free there."""
+        return measure_usage(pids)
 
     def hold(self) -> set[int]:
         """Block forever. The pending call fails when the actor dies, which is how the coordinator detects that."""

@@ -91,7 +91,7 @@ class Participants:
         self.uses_verbs = False
         self.activity = "starting actors", 0, 1
         self._lock = threading.Lock()
-        self._closed = False
+        self._closed = self._is_abandoned = False
         self.processes: list[Participant] = []
         self.memories: list[Participant] = []
         self.dead_processes: set[int] = set()
@@ -119,6 +119,10 @@ class Participants:
     def memory(self, number: int) -> Participant:
         """Return the actor that hosts memory ``number``."""
         return self._by_memory[number]
+
+    def on_node(self, node: str) -> list[Participant]:
+        """Return the live actors of a node, first those of processes."""
+        return [party for party in (*self.processes, *self.memories) if party.alive and party.node == node]
 
     # Setup
 
@@ -270,10 +274,17 @@ class Participants:
             _signal(party.pid, signal.SIGKILL)
         ray.kill(party.actor)
 
+    def abandon(self) -> None:
+        """Kill all actors in the middle of a round. That is no loss, because the caller explains it."""
+        with self._lock:
+            self._is_abandoned = True
+            for party in self.processes + self.memories:
+                self.kill(party)
+
     def mark_lost(self, party: Participant) -> None:
         """Record the loss of an unresponsive actor's members, and kill it so that they cannot act later."""
         with self._lock:
-            if self._closed:
+            if self._closed or self._is_abandoned:
                 return
             self.kill(party)
             if not (lost := [*self._survivors(party)]):  # all had crashed as planned, or the loss is known

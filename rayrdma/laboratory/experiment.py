@@ -563,7 +563,7 @@ def _run_live(
     with Coordinator.start(scenario, activity) as coordinator:
         on_start()
         for observation in coordinator.rounds():
-            decided = recording.add(observation, ended=observation.holdup is None)
+            decided = recording.add(observation, ended=observation.holdup is None and not observation._shortage)
             recording.transports, recording.messages = coordinator.transports, coordinator.messages
             recording.queue_pairs, recording.machines = coordinator.queue_pairs, coordinator.machines
             recording.addresses, recording.files = coordinator.addresses, coordinator.files

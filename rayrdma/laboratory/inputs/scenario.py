@@ -127,6 +127,11 @@ class Scenario:
         return len(self.inputs)
 
     @property
+    def pairs(self) -> int:
+        """The number of pairs of a process and a memory that it may access."""
+        return self.n * self.memories if self.graph is None else self.n + sum(map(len, self.graph.neighbours))
+
+    @property
     def event_limit(self) -> int:
         """The maximum number of events in the trace of a round on Ray."""
         return self.max_events or default_event_limit(self.n, self.memories)
