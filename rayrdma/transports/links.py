@@ -51,7 +51,7 @@ class Frame(msgspec.Struct, frozen=True, array_like=True):
     body: msgspec.Raw
 
 
-_POLLIN = int(zmq.POLLIN)  # arithmetic on the enum takes microseconds
+_POLLIN, _POLLOUT = int(zmq.POLLIN), int(zmq.POLLOUT)  # arithmetic on the enum takes microseconds
 _decode_frame = msgspec.msgpack.Decoder(Frame).decode
 
 
@@ -154,6 +154,10 @@ class Outbox:
         except zmq.Again:
             return False
         return True
+
+    def is_full(self, to: int) -> bool:
+        """Return whether `offer` would fail."""
+        return not self._sockets[to].get(zmq.EVENTS) & _POLLOUT
 
     def close(self) -> None:
         """Close the connections to all receivers."""

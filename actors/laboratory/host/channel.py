@@ -65,6 +65,7 @@ class HostChannel:
         self._outbox = outbox
         self._arrived: defaultdict[int, deque[tuple[int, Bundle]]] = defaultdict(deque)  # by instance
         self.empty_polls = 0
+        self._refusing: set[int] = set()  # the hosts whose links were full at the last attempt
         self.start(0, ())
 
     def start(self, instance: int, gone: Collection[int]) -> None:
@@ -111,6 +112,9 @@ class HostChannel:
                 del self.unsent[host]
 
     def _send_bundle(self, host: int, queue: deque[tuple[Parcel, int]]) -> bool:
+        # A busy receiver leaves its link full for many flushes, and each would pack and encode a bundle in vain.
+        if host in self._refusing and host not in self.gone and self._outbox.is_full(host):
+            return False
         parcels = []
         size = 0
         for parcel, parcel_size in queue:
@@ -119,7 +123,9 @@ class HostChannel:
             if size > BUNDLE_BYTES:
                 break
         if host not in self.gone and not self._outbox.offer(host, Bundle(self._instance, self.sent[host], parcels)):
+            self._refusing.add(host)
             return False
+        self._refusing.discard(host)
         self.sent[host] += 1
         self._sent_at[host] = monotonic()
         for parcel in parcels:

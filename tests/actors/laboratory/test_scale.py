@@ -13,12 +13,14 @@ import pytest
 from rayrdma import Crash, make_topology
 from rayrdma.actors.laboratory.host import connections
 from rayrdma.actors.laboratory.host.agenda import Agenda
+from rayrdma.actors.laboratory.host.channel import HostChannel, Parcel
 from rayrdma.actors.laboratory.host.hosted_process import HostedProcess
 from rayrdma.actors.laboratory.open_files import reserve_files
 from rayrdma.actors.laboratory.reports import Known
 from rayrdma.actors.process.live_process import MAX_POLL_INTERVAL_S
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.outcomes import NAK
+from rayrdma.transports.links import HIGH_WATER_MARK, Outbox
 from rayrdma.transports.tcp import TCP
 from tests.actors.laboratory.hosts import decisions, hosts_of, run_round
 from tests.actors.laboratory.test_host import Word, scenario_of
@@ -66,6 +68,16 @@ def test_a_status_names_only_what_has_changed_and_visits_no_process(monkeypatch)
             host.end_round(1)
     assert (first.new_crashes, len(first.new_finishes)) == ([7], 48)
     assert (second.new_crashes, second.new_finishes, second.crashed, second.unfinished) == ([], [], 1, 1)
+
+
+def test_a_full_link_is_offered_nothing_until_it_has_space(tmp_path):
+    with closing(Outbox(0, {1: f"ipc://{tmp_path}/nobody"})) as outbox:
+        channel = HostChannel(Mock(), outbox)
+        outbox.offer = Mock(wraps=outbox.offer)
+        for _ in range(2 * HIGH_WATER_MARK):
+            channel.post(1, Parcel(0, [1], 1, b"hello"))
+            channel.flush()
+    assert outbox.offer.call_count == HIGH_WATER_MARK + 1
 
 
 def test_simultaneous_faults_signal_the_scheduler_once():
