@@ -118,6 +118,11 @@ def _class_of(token: int) -> type:
 
 
 class _ResultPickler(cloudpickle.Pickler):  # type: ignore[misc]
+    def __init__(self, file: io.BytesIO) -> None:
+        # The pickler looks the class of each object up in this table, which is ten times slower in a ChainMap.
+        self.dispatch_table = dict(cloudpickle.Pickler.dispatch_table)
+        super().__init__(file)
+
     def reducer_override(self, obj: Any) -> Any:
         if isinstance(obj, type) and obj in _TOKEN_OF:
             return _class_of, (_TOKEN_OF[obj],)
