@@ -54,6 +54,7 @@ class CoordinatorHost:
         self._wiring = wiring
         self._scenario = wiring.scenario
         collect_garbage_rarely(self._scenario.n)
+        self._byzantine = {*self._scenario.byzantine()}
         self._network = Network(self._scenario.faults)
         self._participants = Participants(replace(wiring, folder=directory), nodes)
         self._node_monitor = NodeMonitor(nodes)
@@ -160,8 +161,8 @@ class CoordinatorHost:
         """Return what the run is doing, how many parts of that are done, and how many there are."""
         if self._round is None:
             return self._participants.activity
-        alive = set(range(self._scenario.n)) - self._participants.dead_processes - self._scenario.byzantine().keys()
-        return "running the surviving processes", len(self._round.finished & alive), len(alive)
+        faulty = self._participants.dead_processes | self._byzantine
+        return "running the surviving processes", len(self._round.finished - faulty), self._scenario.n - len(faulty)
 
     def _reset_memories(self, instance: int) -> None:
         """Reset every live memory for a new instance. Treat a memory that does not respond in time as crashed.

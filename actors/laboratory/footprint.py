@@ -5,6 +5,7 @@ As in the simulator, a run may take `RUN_SHARE` of what is available on each nod
 
 from __future__ import annotations
 
+import math
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -32,7 +33,8 @@ PROCESS_BYTES, CONNECTION_BYTES = 6000, 1500
 ADVICE_MARGIN = 2
 """The size that a refusal advises leaves this factor for the protocol's state and messages."""
 MAX_SAMPLED_MEMORIES = 100
-LOCAL_INTERVAL_S, REMOTE_INTERVAL_S = 0.05, 0.2
+MIN_INTERVAL_S, INTERVAL_S_PER_FREE_BYTE = 0.05, 1 / 16e9
+"""The time between two measurements is too short for a run to allocate more than a small part of what is free."""
 NEGLIGIBLE_BYTES = 64 << 20
 """A run that has grown by less is never ended, because that would free next to nothing."""
 
@@ -60,11 +62,11 @@ def require_ram(scenario: Scenario, nodes: Sequence[Mapping[str, Any]]) -> None:
         if free is not None and fixed + growing > free:
             # The number of actors may follow that of the processes, so they can shrink too.
             fitting = max(n * (RUN_SHARE * free - fixed) / growing, n * free / (fixed + growing) / ADVICE_MARGIN)
-            size = max(1, int(float(f"{fitting / ADVICE_MARGIN:.2g}")))
+            size = int(float(f"{fitting / ADVICE_MARGIN:.2g}"))
+            remedy = f"about {size:,} processes (--processes {size})" if size > 1 else "free some memory"
             raise NotEnoughMemory(
                 f"{n:,} processes would take about {format_byte_count(fixed + growing)} on node{number}, but only "
-                f"{format_byte_count(int(free))} are free; use more nodes, or about {size:,} processes "
-                f"(--processes {size})"
+                f"{format_byte_count(int(free))} are free; use more nodes, or {remedy}"
             )
 
 
@@ -100,14 +102,15 @@ class RamWatch:
 
     def _watch(self, node: str, is_local: bool) -> None:
         measure: Callable[[str], Usage | None] = self._measure_here if is_local else self._measure_there
-        at_start = None
-        while not self._closed.is_set():
+        at_start, interval_s = math.inf, 0.0
+        while not self._closed.wait(interval_s):
+            interval_s = MIN_INTERVAL_S
             if (usage := measure(node)) is not None:
-                at_start = usage.used if at_start is None else min(at_start, usage.used)
+                at_start = min(at_start, usage.used)
                 grown = usage.used - at_start
                 if grown > max(NEGLIGIBLE_BYTES, RUN_SHARE * (grown + usage.free)):
                     return self._end_run(node, usage)
-            self._closed.wait(LOCAL_INTERVAL_S if is_local else REMOTE_INTERVAL_S)
+                interval_s = max(interval_s, usage.free * INTERVAL_S_PER_FREE_BYTE)
 
     def _measure_here(self, node: str) -> Usage:
         return measure_usage([party.pid for party in self._participants.on_node(node)])

@@ -4,6 +4,7 @@ import json
 import re
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -58,10 +59,9 @@ def test_each_node_must_hold_its_own_share(monkeypatch):
 def test_a_run_that_outgrows_its_node_has_no_verdict(private, tmp_path):
     require_user_namespaces()
     (tmp_path / "hoard.py").write_text(HOARD)
-    # In its own mount namespace, the run sees a node of 2 GB, of which it may take another 100 MB at any time.
-    with open("/proc/meminfo") as real:
-        small = re.sub(r"(MemAvailable|MemFree): +\d+", r"\1: 200000", real.read())
-    (tmp_path / "meminfo").write_text(re.sub(r"MemTotal: +\d+", "MemTotal: 2000000", small))
+    # In its own mount namespace, the run sees a node that is as good as full.
+    meminfo = re.sub(r"(MemAvailable|MemFree): +\d+", r"\1: 200000", Path("/proc/meminfo").read_text())
+    (tmp_path / "meminfo").write_text(re.sub(r"MemTotal: +\d+", "MemTotal: 2000000", meminfo))
     script = 'mount --bind meminfo /proc/meminfo && exec "$0" -m rayrdma run hoard.py:Hoard --engine ray --json'
     command = ["unshare", "--map-root-user", "--mount", "sh", "-c", script, sys.executable]
     ran = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
