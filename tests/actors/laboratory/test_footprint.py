@@ -1,34 +1,27 @@
 """A live run that cannot fit is refused with a size that would, and one that outgrows its node has no verdict."""
 
-import json
 import re
-import subprocess
-import sys
-from pathlib import Path
+import time
 
 import pytest
+import ray
 
-from rayrdma import Experiment, ScalingConfig, make_topology
-from rayrdma.actors.laboratory import footprint
+from rayrdma import Experiment, Protocol, RunConfig, ScalingConfig, make_topology
+from rayrdma.actors.laboratory import footprint, participant_actor
+from rayrdma.actors.laboratory.coordinator import Coordinator
 from rayrdma.actors.laboratory.participant_actor import Usage
 from rayrdma.clusters.capacity import NotEnoughMemory
-from tests.needs import require_user_namespaces
 
-HOARD = """
-import time
-import rayrdma
 
-class Hoard(rayrdma.Protocol):
+class Hoard(Protocol):
     name = "hoard"
     needs_memories = elects = False
 
     async def propose(self, value):
-        hoard = []
-        while self.process.id == 1 and len(hoard) < 100:  # it never yields
-            hoard.append(b"x" * 10_000_000)
-            time.sleep(0.02)
+        if self.process.id == 1:
+            self.hoard = b"x" * 200_000_000
+            time.sleep(30)  # it does not yield
         self.process.decide("v0")
-"""
 
 
 def require_ram(n, *free_mb, per_actor=None):
@@ -56,16 +49,15 @@ def test_each_node_must_hold_its_own_share(monkeypatch):
 
 @pytest.mark.live
 @pytest.mark.slow
-def test_a_run_that_outgrows_its_node_has_no_verdict(private, tmp_path):
-    require_user_namespaces()
-    (tmp_path / "hoard.py").write_text(HOARD)
-    # In its own mount namespace, the run sees a node that is as good as full.
-    meminfo = re.sub(r"(MemAvailable|MemFree): +\d+", r"\1: 200000", Path("/proc/meminfo").read_text())
-    (tmp_path / "meminfo").write_text(re.sub(r"MemTotal: +\d+", "MemTotal: 2000000", meminfo))
-    script = 'mount --bind meminfo /proc/meminfo && exec "$0" -m rayrdma run hoard.py:Hoard --engine ray --json'
-    command = ["unshare", "--map-root-user", "--mount", "sh", "-c", script, sys.executable]
-    ran = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
-    assert ran.stdout, ran.stderr
-    result = json.loads(ran.stdout)
-    assert (result["verdict"], result["cause"], result["losses"]) == ("unknown", "memory-limit", [])
-    assert re.fullmatch(r"the run's actors had taken .* on node0, and left only .* free; use .*", result["reason"])
+def test_a_run_that_outgrows_its_node_has_no_verdict(on_ray, monkeypatch):
+    def leave_little_free(host):
+        participant_actor.bytes_available = lambda share: 20 << 20
+
+    def rounds(coordinator):
+        ray.get(coordinator._actor.__ray_call__.remote(leave_little_free))
+        yield coordinator.run_round(1)
+
+    monkeypatch.setattr(Coordinator, "rounds", rounds)
+    result = Experiment(Hoard, run=RunConfig("ray")).run()
+    assert (result.verdict, result.cause, result.losses) == ("unknown", "memory-limit", [])
+    assert re.fullmatch(r"the run's actors had taken .* on node0, and left only 20.0 MiB free; use .*", result.reason)
