@@ -526,8 +526,7 @@ class PoolExecutor(Executor):
         if is_dry_run or (lines := self._writing_lines(record, called)) is None:
             result = read(is_dry_run)
         else:
-            member = pool.loaded.get(actor_id)
-            result = lines.read(None if member is None else member.value, partial(read, False), partial(read, True))
+            result = lines.read(partial(read, False), partial(read, True))
         if key not in self._read_checks.lines:  # the read has loaded the member
             self._writing_lines(record, called)
         if self._step_down_error is not None:

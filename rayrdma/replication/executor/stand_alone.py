@@ -494,7 +494,7 @@ class StandAloneExecutor(Executor):
             result = self._checked_read(method, arguments)
         elif (lines := self._read_checks.lines.get(method)) is not None:
             unchecked = partial(self.machine.call, method, arguments, READ_MOMENT)
-            result = lines.read(self.machine.value, unchecked, partial(self._read_after_dry_run, method, arguments))
+            result = lines.read(unchecked, partial(self._read_after_dry_run, method, arguments))
         else:
             result = self.machine.call(method, arguments, READ_MOMENT)
         return self._unless_thread_is_left("", result) if self._execution.has_started_thread else result

@@ -5,7 +5,8 @@ the state to a library. The lines come from the bytecode of the functions that t
 is not traced. If the dry run passes, each place that it has reached is trusted from then on, unless it has written to a
 part of the state. Such a write has changed nothing only by chance, so it needs a dry run whenever it is reached.
 
-A stop would leave a cache half filled. So a read that has written to one is only stopped before a store into the state.
+A stop would leave a cache half filled. So a read that has written to anything but its own new objects is only stopped
+before a store into the state. So is any read at a miss, which may occur deep inside a library.
 
 CPython has no write barrier, so two changes are left to the due reads: one that a library makes on some calls from a
 line or after such a write, and one by a line whose variable has first held the read's own object.
@@ -15,7 +16,6 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Callable, MutableMapping, MutableSequence, MutableSet
-from contextlib import suppress
 from functools import partial
 from itertools import takewhile
 from operator import attrgetter
@@ -34,12 +34,12 @@ from rayrdma.replication.reads.apparent_writes import (
     unknown_calls,
 )
 from rayrdma.replication.reads.missing_keys import read_with_listener
+from rayrdma.replication.reads.state_search import ids_in_state
 from rayrdma.replication.serde.calls import error_in
 from rayrdma.replication.serde.paths import attributes_of
-from rayrdma.replication.serde.pickling import CloudPickler
 from rayrdma.replication.serde.plain_data import is_of_library
 from rayrdma.replication.serde.records import pickles_itself
-from rayrdma.replication.serde.state import state_pieces
+from rayrdma.replication.state_machine.context import current_context
 
 Path: TypeAlias = tuple[str, ...]
 """How code has got a value: a variable's name or `_GLOBAL`, followed by attributes, `_ITEM`s and `_RESULT`s."""
@@ -82,9 +82,9 @@ class WritingLines:
         self._lines, self._method = lines, _function_of(code[0])
         self._with_finally = {*map(_function_of, filter(_handles_everything, code))}
         self._trusted_misses: set[frozenset[tuple[_Function, int]]] = set()
-        # Once such a line is trusted, it has written to something that outlives the read but is not stored.
-        self._caching = {line for line in lines if any(each.target[0] in ("self", _GLOBAL) for each in lines[line])}
-        self._is_stopped = self._may_have_cached = False
+        # Once such a line is trusted, it may write to something that outlives the read but is not stored.
+        self._caching = {line for line, writes in lines.items() if writes}
+        self._stopped: list[Any] = []  # the instance whose read has just been stopped
         self._distrust({*lines})
 
     def _distrust(self, lines: set[_Line]) -> None:
@@ -92,36 +92,30 @@ class WritingLines:
         # A ``finally`` block would write while the read is being stopped, so it stops before such a function.
         self._unstoppable = self._with_finally if any(map(self._lines.get, lines)) else set()
 
-    def read(self, instance: Any, unchecked: Callable[[], bytes], checked: Callable[[], bytes]) -> bytes:
-        """Return the result of ``unchecked``, or that of ``checked`` if the read turns out to need a dry run.
-
-        Args:
-            instance: None for a pooled actor that is not loaded.
-        """
+    def read(self, unchecked: Callable[[], bytes], checked: Callable[[], bytes]) -> bytes:
+        """Return the result of ``unchecked``, or that of ``checked`` if the read turns out to need a dry run."""
         # A debugger or coverage would miss the read if its tracer were replaced.
-        if (self.untrusted and gettrace() is not None) or (self._traced and instance is None):
+        if self.untrusted and gettrace() is not None:
             return checked()
-        self._is_stopped = False
-        self._may_have_cached = bool(self._caching) and not self.untrusted  # without a tracer, nothing tells when
-        read = partial(self._trace, instance, unchecked) if self.untrusted else unchecked
+        stopped = self._stopped = []
         # A thread that gets signals takes the exception for an interruption, and not for the read's result.
         try:
-            result = read_with_listener(read, partial(self._on_miss, instance))
-            if not self._is_stopped:
+            result = read_with_listener(partial(self._trace, unchecked) if self.untrusted else unchecked, self._on_miss)
+            if not stopped:
                 return result
         except _Stopped:
             pass
-        return checked() if instance is None else self._learn(instance, checked)
+        self._stopped = []
+        return self._learn(stopped[0], checked)
 
-    def _stop_before(self, changed: list[Any], instance: Any) -> None:
-        """Stop the read, unless it may be filling a cache and none of the objects to be changed is in the state."""
-        if not self._may_have_cached or _ids_in_state(instance, {*map(id, changed)}):
-            self._is_stopped = True
-            raise _Stopped
+    def _stop(self) -> None:
+        self._stopped.append(_running_instance())
+        raise _Stopped
 
-    def _on_miss(self, instance: Any, frame: FrameType, table: object) -> None:
+    def _on_miss(self, frame: FrameType, table: object) -> None:
         if (site := self._site_of(frame)) and site not in self._trusted_misses:
-            self._stop_before([table], instance)
+            if ids_in_state(_running_instance(), {id(table)}):
+                self._stop()
             self._trusted_misses.add(site)
 
     def _site_of(self, frame: FrameType | None) -> frozenset[tuple[_Function, int]] | None:
@@ -136,21 +130,23 @@ class WritingLines:
             frame = frame.f_back
         return None
 
-    def _trace(self, instance: Any, read: Callable[[], bytes]) -> bytes:
+    def _trace(self, read: Callable[[], bytes]) -> bytes:
         untrusted, traced, unstoppable, caching = self.untrusted, self._traced, self._unstoppable, self._caching
         storing: FrameType | None = None  # the frame that is on a caching line, which is complete at its next event
+        may_have_cached = False
 
         def on_call(frame: FrameType, event: str, _: Any) -> Any:
-            if (key := _function_of(frame.f_code)) in unstoppable:
-                self._stop_before([], instance)
+            if (key := _function_of(frame.f_code)) in unstoppable and not may_have_cached:
+                self._stop()
             return partial(on_line, key) if key in traced else None
 
         def on_line(key: _Function, frame: FrameType, event: str, _: Any) -> None:
-            nonlocal storing
-            if frame is storing:
-                self._may_have_cached = True
+            nonlocal storing, may_have_cached
+            may_have_cached |= frame is storing
             if (line := (key, frame.f_lineno)) in untrusted and event == "line":
-                self._stop_before(changed := self._changed_at(line, frame, instance), instance)
+                changed = self._changed_at(line, frame, instance := _running_instance())
+                if not may_have_cached or ids_in_state(instance, {*map(id, changed)}):
+                    self._stop()
                 if changed:
                     untrusted.remove(line)
             if line in caching:
@@ -176,10 +172,15 @@ class WritingLines:
         result = read_with_listener(read, lambda frame, _: misses.append(self._site_of(frame)))
         if "is read-only but changes" not in error_in(result):
             self._trusted_misses.update(filter(None, misses))
-            found = _ids_in_state(instance, {key for parts in targets.values() for key in parts})
+            found = ids_in_state(instance, {key for parts in targets.values() for key in parts})
             writing = {line for line, parts in targets.items() if not found.isdisjoint(parts)}
             self._distrust((self.untrusted - targets.keys()) | writing)
         return result
+
+
+def _running_instance() -> Any:
+    # A pooled actor may not be loaded before its read has begun.
+    return getattr(current_context(None), "value", None)
 
 
 def _with_tracer(tracer: Callable[[FrameType, str, Any], Any], read: Callable[[], bytes]) -> bytes:
@@ -328,21 +329,6 @@ def _changed_by(write: _Write, variables: Any, instance: Any) -> list[Any]:
     may_cache = part is not instance and pickles_itself(kind) and not is_of_library(kind)
     is_changed = issubclass(kind, _CONTAINERS) or (write.is_store and not may_cache)
     return [part] if is_changed and part is not None else []
-
-
-def _ids_in_state(instance: Any, ids: set[int]) -> set[int]:
-    """Return those of some living objects' ids that belong to the state, which is what a pickle of it contains."""
-    found: set[int] = set()
-
-    class Finder(CloudPickler):
-        def persistent_id(self, part: Any) -> None:
-            if id(part) in ids:
-                found.add(id(part))
-
-    if ids:
-        with suppress(Exception):  # such a state gets no dry run either
-            state_pieces(instance, Finder)
-    return found
 
 
 def _handles_everything(code: CodeType) -> bool:

@@ -3,6 +3,7 @@
 import heapq
 import random
 import sys
+import threading
 import weakref
 from collections import UserDict, defaultdict
 from dataclasses import dataclass
@@ -354,6 +355,24 @@ def test_a_read_is_stopped_on_a_thread_that_gets_signals():
 
 
 index_cache = {}
+library = {"__name__": "library", "defaultdict": defaultdict}
+LIBRARY = """
+def index(text, known={}):
+    if text not in known:
+        known[text] = defaultdict(list)
+        for word in text.split():
+            known[text][word[0]].append(word)
+    return known[text]
+"""
+exec(compile(LIBRARY, np.__file__, "exec"), library)
+
+
+def words_in(known, text, numbers):
+    if text not in known:
+        known[text] = {}
+        for word in text.split():
+            known[text][word[0]] = [word] * int(np.min(numbers))
+    return known[text]
 
 
 class Words(Caching):
@@ -392,6 +411,14 @@ class Words(Caching):
         return index_cache[text]
 
     @rayrdma.read
+    def by_helper(self, text):
+        return words_in(index_cache, text, self.heap)
+
+    @rayrdma.read
+    def by_library(self, text):
+        return dict(library["index"](text)) if text.strip() else {}
+
+    @rayrdma.read
     def by_import(self, texts):
         if texts:
             import registering
@@ -399,7 +426,7 @@ class Words(Caching):
             return registering.names[texts[0]]
 
 
-@pytest.mark.parametrize("method", ["by_attribute", "by_default", "by_branch"])
+@pytest.mark.parametrize("method", ["by_attribute", "by_default", "by_branch", "by_helper", "by_library"])
 def test_no_read_is_stopped_while_it_fills_a_cache(method):
     index_cache.clear()
     sessions = LedActor(Words).sessions
@@ -426,6 +453,32 @@ def test_no_read_is_stopped_while_it_imports_a_module(tmp_path, monkeypatch):
     assert [unpack(sessions.read("by_import", pack((texts,)))) for texts in ("", "", "a")] == [None, None, 1]
     del sys.modules["registering"]
     assert sys.imports == 1
+
+
+class Guarded:
+    def __init__(self):
+        self.words = ["ant", "axe"]
+
+    def __getstate__(self):
+        waits.extend(["deadlock"] * guard.locked())
+        return vars(self)
+
+    @rayrdma.read
+    def initials(self):
+        with guard:
+            counts = defaultdict(int)
+            for word in self.words:
+                counts[word[0]] += 1
+            return dict(counts)
+
+
+guard, waits = threading.Lock(), []
+
+
+def test_the_state_is_not_pickled_inside_a_read_that_fills_its_own_table():
+    sessions = LedActor(Guarded).sessions
+    assert [unpack(sessions.read("initials", pack(()))) for _ in range(7)] == [{"a": 2}] * 7
+    assert not waits
 
 
 def test_the_trap_outlives_its_removal():
