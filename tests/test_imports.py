@@ -18,7 +18,7 @@ import rayrdma
 ROOT = Path(__file__).parents[1]
 REPLICATION = (
     *("blobs", "coroutines/event_loop", "serde", "coroutines/frames", "carry_over", "consensus", "state_machine"),
-    *("coroutines", "inspection", "pools", "client", "reads", "executor", "lifecycle"),
+    *("coroutines", "inspection", "pools", "client", "read_only", "executor", "lifecycle"),
 )
 FRAMEWORK = (
     *("common", "determinism", "outside", "steps", "node", "code", "watch", "construction", "spec", "persistence"),

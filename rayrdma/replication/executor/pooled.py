@@ -67,9 +67,9 @@ from rayrdma.replication.pools.pool_machine import (
     START_MOVE,
     Pool,
 )
-from rayrdma.replication.reads.apparent_writes import seems_to_write
-from rayrdma.replication.reads.read_checks import ReadChecks
-from rayrdma.replication.reads.writing_lines import WritingLines
+from rayrdma.replication.read_only.apparent_writes import seems_to_write
+from rayrdma.replication.read_only.read_checks import ReadChecks
+from rayrdma.replication.read_only.writing_lines import WritingLines
 from rayrdma.replication.serde.calls import error_in, may_import, pack, pack_exception
 from rayrdma.replication.serde.values import load
 from rayrdma.replication.state_machine.background_copy import copy_cost

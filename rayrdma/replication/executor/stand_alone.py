@@ -55,8 +55,8 @@ from rayrdma.replication.executor.trial import copy_for_trial, reproduces
 from rayrdma.replication.inspection.calls import read_calls
 from rayrdma.replication.inspection.state import read_state
 from rayrdma.replication.pools.markers import ExecutionMarkers
-from rayrdma.replication.reads.apparent_writes import seems_to_write
-from rayrdma.replication.reads.read_checks import ReadChecks
+from rayrdma.replication.read_only.apparent_writes import seems_to_write
+from rayrdma.replication.read_only.read_checks import ReadChecks
 from rayrdma.replication.serde.calls import may_import, pack_exception
 from rayrdma.replication.serde.finalizers import FINALIZER_TIMEOUT_S
 from rayrdma.replication.serde.instance import load_state, pack_loadable_state, pack_state

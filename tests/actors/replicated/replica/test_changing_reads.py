@@ -7,8 +7,8 @@ import operator
 import pytest
 
 import rayrdma
-from rayrdma.replication.reads import apparent_writes, read_checks
-from rayrdma.replication.reads.apparent_writes import seems_to_write
+from rayrdma.replication.read_only import apparent_writes, read_checks
+from rayrdma.replication.read_only.apparent_writes import seems_to_write
 
 each_kind = pytest.mark.parametrize("options", [{}, {"pool": "pool"}], ids=["stand-alone", "pooled"])
 

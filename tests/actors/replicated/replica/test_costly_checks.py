@@ -13,7 +13,7 @@ from rayrdma.replication.executor.deferred_digest import DeferredDigest
 from rayrdma.replication.executor.executor import Executor
 from rayrdma.replication.executor.follower_trials import FollowerTrials
 from rayrdma.replication.executor.savepoint import Savepoint
-from rayrdma.replication.reads.read_checks import ReadChecks
+from rayrdma.replication.read_only.read_checks import ReadChecks
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.testing import SimulatedCluster
 from tests.simulation.actors import SOURCES

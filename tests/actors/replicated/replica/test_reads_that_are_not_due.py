@@ -13,7 +13,7 @@ import numpy as np
 import pytest
 
 import rayrdma
-from rayrdma.replication.reads.writing_lines import find_writing_lines
+from rayrdma.replication.read_only.writing_lines import find_writing_lines
 from rayrdma.replication.serde.calls import pack, unpack
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.testing import SimulatedCluster

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from rayrdma.replication.consensus.interface import BackgroundCall
-from rayrdma.replication.reads.writing_lines import WritingLines, find_writing_lines
+from rayrdma.replication.read_only.writing_lines import WritingLines, find_writing_lines
 
 MIN_RECHECK_CALLS = 1024
 """The due reads between the first and this one get no fork, because they follow each other too closely."""

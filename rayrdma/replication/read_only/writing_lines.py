@@ -24,7 +24,7 @@ from types import CodeType, FrameType
 from typing import Any, NamedTuple, TypeAlias
 
 from rayrdma.model.source_location import is_library_file
-from rayrdma.replication.reads.apparent_writes import (
+from rayrdma.replication.read_only.apparent_writes import (
     CHANGING_NAMES,
     LOOKUP_NAMES,
     Step,
@@ -33,8 +33,8 @@ from rayrdma.replication.reads.apparent_writes import (
     steps_in,
     unknown_calls,
 )
-from rayrdma.replication.reads.missing_keys import read_with_listener
-from rayrdma.replication.reads.state_search import ids_in_state
+from rayrdma.replication.read_only.missing_keys import read_with_listener
+from rayrdma.replication.read_only.state_search import ids_in_state
 from rayrdma.replication.serde.calls import error_in
 from rayrdma.replication.serde.paths import attributes_of
 from rayrdma.replication.serde.plain_data import is_of_library
