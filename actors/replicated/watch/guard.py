@@ -6,17 +6,23 @@ have happened, or will, on the leader.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from sys import gettrace, setprofile, settrace
 from types import FrameType
 from typing import Any
 
 from rayrdma.actors.replicated.watch.hook import ProfileHook
 from rayrdma.replication.coroutines.event_loop.tasks import Discarded
+from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.state_machine.execution import Execution
 
 
 class EffectGuard(ProfileHook):
     """A hook that raises where the leader's would flag the call."""
+
+    def run(self, cls: type, function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
+        # A collection would run the finalizers of unrelated objects here, and the guard would cut those short.
+        return without_collections(super().run, cls, function, args, kwargs)
 
     def _on_unseen(self, what: str, lines: frozenset[int], frame: FrameType) -> None:
         self._on_unknown(what, frame)  # the tracer that would follow the lines is needed to raise
