@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import weakref
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import nullcontext
 from contextvars import copy_context
 from typing import Any
 
@@ -36,7 +37,7 @@ from rayrdma.replication.coroutines.tail import Tail
 from rayrdma.replication.serde.calls import pack_exception, raised_in
 from rayrdma.replication.serde.values import dump
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.dry_run import dry_run_read
+from rayrdma.replication.state_machine.dry_run import Work, dry_run_read
 from rayrdma.replication.state_machine.methods import async_method, offers_async_methods, uses_event_loop
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import Message, Receipt
@@ -191,14 +192,14 @@ class CommandLayer(ActorMachine):
         if self.scheduler is not None:
             self.scheduler.on_outside_call()
 
-    def try_read(self, method: str, arguments: bytes) -> bytes:
+    def try_read(self, method: str, arguments: bytes, copying: Work = nullcontext) -> bytes:
         if self.scheduler is None:
-            return super().try_read(method, arguments)
+            return super().try_read(method, arguments, copying)
         self.drop_values_cached_by_reads()
         plain = ActorMachine(None, self.is_interruptible, version=self.version)  # a read cannot run the loop
         plain.replace_state(self.value, Outbox())
         plain.execution = self.execution
-        return dry_run_read(plain, method, arguments)
+        return dry_run_read(plain, method, arguments, copying)
 
     @property
     def next_due_ns(self) -> float:

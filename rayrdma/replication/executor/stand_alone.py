@@ -519,7 +519,8 @@ class StandAloneExecutor(Executor):
     def _read_after_dry_run(self, method: str, arguments: bytes) -> bytes:
         self._execution.read_answers = {}
         try:
-            if refused := self.machine.try_read(method, arguments):
+            # Copying holds the GIL. Without a marker, another replica would take over, and start the same check.
+            if refused := self.machine.try_read(method, arguments, partial(self.working, "the check of a read")):
                 self._read_checks.on_refused(method)
                 return self.machine.call(REFUSE, refused, READ_MOMENT)
             return self.machine.call(method, arguments, READ_MOMENT)

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from functools import partial
 from random import Random
 from typing import Any
@@ -68,7 +68,7 @@ from rayrdma.replication.serde.values import (
 )
 from rayrdma.replication.state_machine.background_copy import Fork
 from rayrdma.replication.state_machine.context import enter_context, forbidden_call_error, leave_context
-from rayrdma.replication.state_machine.dry_run import dry_run_read, pack_refusal
+from rayrdma.replication.state_machine.dry_run import Work, dry_run_read, pack_refusal
 from rayrdma.replication.state_machine.earlier_code import JOB_CODE, ShippedVersions
 from rayrdma.replication.state_machine.execution import Execution
 from rayrdma.replication.state_machine.interruption import find_interruption
@@ -514,9 +514,9 @@ class ActorMachine:
             for name in unset:
                 attributes.pop(name, None)
 
-    def try_read(self, method: str, arguments: bytes) -> bytes:
+    def try_read(self, method: str, arguments: bytes, copying: Work = nullcontext) -> bytes:
         """Execute a read on a copy of the actor. Return a refusal if it changed the state, and else empty bytes."""
-        return dry_run_read(self, method, arguments)
+        return dry_run_read(self, method, arguments, copying)
 
     def try_upgrade(self, arguments: bytes, moment: Moment) -> int | bytes:
         """Dry-run an `UPGRADE` command. Return the digest of the converted state, or a refusal if conversion fails."""

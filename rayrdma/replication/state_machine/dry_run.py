@@ -5,8 +5,10 @@ If a check fails, the caller gets a *refusal*: a packed exception that takes the
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from copy import copy
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeAlias
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import READ_MOMENT, StateMachine
@@ -15,6 +17,7 @@ from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.paths import named_parts
 from rayrdma.replication.state_machine.execution import Execution
 
+Work: TypeAlias = Callable[[], AbstractContextManager[None]]
 MAX_REFUSAL_BYTES = 1_000
 """The size limit of an exception in a refusal. If an exception is larger, only the start of its message is logged."""
 MAX_USAGE_REFUSAL_BYTES = 8_000
@@ -39,25 +42,32 @@ def pack_refusal(error: BaseException) -> bytes:
     return pack((pack_exception(error, max_bytes),))
 
 
-def dry_run_read(machine: CopyableMachine, method: str, arguments: bytes) -> bytes:
-    """Execute a read on a copy of the actor. Return a refusal if it changed the copy, and otherwise empty bytes."""
+def dry_run_read(machine: CopyableMachine, method: str, arguments: bytes, copying: Work = nullcontext) -> bytes:
+    """Execute a read on a copy of the actor. Return a refusal if it changed the copy, and otherwise empty bytes.
+
+    Args:
+        copying: surrounds the work that takes time in proportion to the state.
+    """
     scratch = copy(machine)
     try:
-        snapshot = machine.snapshot()
-        # Comparing snapshots is faster, but equal states may pickle differently. If they differ, compare the digests.
-        for fingerprint in scratch.snapshot, scratch.digest:
-            scratch.restore(snapshot)
-            before = fingerprint()
-            with machine.execution.replaying():
-                scratch.call(method, arguments, READ_MOMENT)
-            if fingerprint() == before:
+        with copying():
+            scratch.restore(snapshot := machine.snapshot())
+            before = scratch.digest()
+        with machine.execution.replaying():
+            scratch.call(method, arguments, READ_MOMENT)
+        with copying():
+            if scratch.digest() == before:
                 return b""
+            name, changed = type(machine.value).__name__, _changed_part(scratch, snapshot)
     except UsageError:  # the state cannot be copied; commands report that error, so let the read proceed
         return b""
-    name = type(machine.value).__name__
+    remedy = "remove @rayrdma.read from it, or the change, which may be a defaultdict's lookup without get()"
+    return pack((pack_exception(UsageError(f"{name}.{method} is read-only but changes {changed}; {remedy}")),))
+
+
+def _changed_part(scratch: CopyableMachine, snapshot: bytes) -> str:
+    name = type(scratch.value).__name__
     after = [*named_parts(name, scratch.value)]
     scratch.restore(snapshot)  # the instance itself may have a cache that its copies lack
     original = dict(named_parts(name, scratch.value))
-    changed = (part for part, value in after if digest(value) != digest(original.get(part, ...)))
-    message = f"{name}.{method} is read-only but changes {next(changed, name)}; remove @rayrdma.read from it"
-    return pack((pack_exception(UsageError(message)),))
+    return next((part for part, value in after if digest(value) != digest(original.get(part, ...))), name)

@@ -95,7 +95,7 @@ def test_a_read_that_writes_now_and_then_is_refused_in_the_end() -> None:
     assert [unpack(sessions.read("count", pack(("apple",)))) for _ in range(3)] == [3, 3, 3]
     for _ in range(2):
         with pytest.raises(
-            UsageError, match=r"^Stock.count is read-only but changes Stock\['pear'\]; remove @rayrdma.read from it$"
+            UsageError, match=r"^Stock.count is read-only but changes Stock\['pear'\]; remove @rayrdma.read from it, or"
         ):
             unpack(sessions.read("count", pack(("pear",))))
     assert sessions.machine.value == {"apple": 3}

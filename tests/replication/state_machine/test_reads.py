@@ -90,7 +90,7 @@ def test_what_a_read_has_cached_is_not_there_for_a_method_that_writes() -> None:
 def test_a_read_that_changes_the_object_is_refused() -> None:
     machine = ActorMachine(Shelf(1))
     with pytest.raises(
-        UsageError, match=r"^Shelf.count is read-only but changes Shelf.counts; remove @rayrdma.read from it$"
+        UsageError, match=r"^Shelf.count is read-only but changes Shelf.counts; remove @rayrdma.read from it, or"
     ):
         call(machine, REFUSE, *load(machine.try_read("count", pack(("a",))))[0], at=READ_MOMENT)
     assert not machine.value.counts

@@ -83,7 +83,7 @@ def test_a_method_that_writes_is_no_read(shelf: Handle) -> None:
     with shelf.join() as local:
         for pop in shelf.pop, shelf.pop.options(stale=True), local.pop:
             with pytest.raises(
-                UsageError, match=r"^Shelf.pop is read-only but changes Shelf.kept; remove @rayrdma.read from it$"
+                UsageError, match=r"^Shelf.pop is read-only but changes Shelf.kept; remove @rayrdma.read from it, or"
             ):
                 pop()
     assert shelf.get() == 1

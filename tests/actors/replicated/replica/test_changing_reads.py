@@ -3,12 +3,15 @@
 import collections
 import dataclasses
 import operator
+from itertools import groupby
 
 import pytest
 
 import rayrdma
 from rayrdma.replication.read_only import apparent_writes, read_checks
 from rayrdma.replication.read_only.apparent_writes import seems_to_write
+from rayrdma.replication.serde.calls import pack
+from tests.replication.pool_members import LedActor
 
 each_kind = pytest.mark.parametrize("options", [{}, {"pool": "pool"}], ids=["stand-alone", "pooled"])
 
@@ -144,3 +147,27 @@ def test_a_change_is_suspected_in_the_bytecode_of_each_python(body):
 @pytest.mark.parametrize("step", ["total += row", "rows.append(row)", "index[row] = key"])
 def test_a_change_of_a_local_value_is_not_suspected(step):
     assert not guess(f"total = 0; rows = []; index = {{}}\n  for row in self.rows: {step}")
+
+
+events = []
+
+
+class Observed:
+    def __getstate__(self):
+        events.append("copy")
+        return {}
+
+    @rayrdma.read
+    def look(self):
+        events.append("read")
+
+
+def test_a_leader_counts_as_executing_while_it_copies_its_state_for_a_read(monkeypatch):
+    # Otherwise its silence would cause a failover. The read itself may hang, and is therefore not excused.
+    sessions = LedActor(Observed).sessions
+    monkeypatch.setattr(sessions, "is_cheap", lambda actor: True)
+    monkeypatch.setattr(sessions._markers, "start_call", lambda *args: events.append("("))
+    monkeypatch.setattr(sessions._markers, "end_call", lambda: events.append(")"))
+    events.clear()
+    sessions.read("look", pack(()))
+    assert [event for event, _ in groupby(events)] == ["(", "copy", ")", "read", "(", "copy", ")", "read"]
