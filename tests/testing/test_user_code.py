@@ -2,6 +2,7 @@
 
 import logging
 import queue
+import random
 import subprocess
 import sys
 import threading
@@ -24,7 +25,7 @@ def indirect_limit():
 @rayrdma.replicated
 class Sample:
     def __init__(self):
-        self.value = 0
+        self.value, self.generator = 0, random.Random(0)
 
     def limits(self):
         return LIMIT, indirect_limit()
@@ -40,7 +41,8 @@ class Sample:
 
     @rayrdma.read
     def peek(self, is_careless):
-        self.value += is_careless
+        # A library changes the state from a line that has passed its dry run, which only a comparison can show.
+        self.generator.getrandbits(is_careless)
 
     def fail(self):
         raise KeyError("bug")
@@ -234,7 +236,7 @@ def test_a_read_that_changes_the_state_fails_the_test(pool, nodes, step):
     def run():
         with SimulatedCluster(nodes=nodes) as cluster:
             (dice := Sample.options(name="dice", pool=pool).remote()).add()
-            for is_careless in False, False, True:  # the third call gets no dry run
+            for is_careless in False, False, False, False, True:  # the fifth call gets no dry run
                 dice.peek(is_careless)
             if step != "leave":
                 cluster.advance(10)
