@@ -181,7 +181,7 @@ def fail(tell: Callable[[object], None], retry_type: type[AskAgain], answer: obj
     Args:
         retry_type: the mutant's own `AskAgain` class, which is a copy of the real one.
     """
-    tell("failed" if isinstance(answer, retry_type) and not answer.early else answer)
+    tell(b"failed" if isinstance(answer, retry_type) and not answer.early else answer)
 
 
 def configures(batch: Batch) -> bool:
