@@ -17,6 +17,9 @@ LOCATORS = "__file__", "__path__", "importlib", "pkgutil"
 """Code that has none of these words does not look for files beside its modules."""
 _JOINING_METHODS = "joinpath", "with_name", "glob", "rglob"
 _PATH_CALLS = "Path", "PurePath", "join", "abspath", "realpath", "listdir", "scandir", "walk"
+_LISTING_CALLS = "listdir", "scandir", "walk", "iterdir", "glob", "iglob", "rglob"
+_NAMING_CALLS = "get", "pop", "setdefault", "append", "add", "print", "getLogger", "files", "read_text", "get_data"
+"""Common calls whose first argument is a key, a text or a package, even if a directory has that name."""
 
 
 class DataFile(NamedTuple):
@@ -134,7 +137,25 @@ def stale_relative_path(sources: Mapping[str, Source]) -> str:
                 are_two = Path(path).is_file() and (root / path).is_file() and not (root / path).samefile(path)
                 if are_two and file_checksum(root / path) != file_checksum(Path(path)):
                     return path
+        # A call that is given a directory may read all of it, as `os.listdir` and a model's loader do.
+        calls = [each for each in nodes if _may_take_path(each)]
+        is_listing = any(_called_name(each) in _LISTING_CALLS for each in nodes)
+        for pattern in _literals(_first_arguments(calls, nodes)):
+            if path := _first_difference(root, pattern.partition("*")[0], is_listing):
+                return path
     return ""
+
+
+def _first_difference(root: Path, folder: str, is_listing: bool) -> str:
+    """Return a data file below a relative path that is not the same here as below ``root``, or an empty string."""
+    is_named = folder.strip("./") and not os.path.isabs(folder)
+    if not (is_named and os.path.isdir(folder) and os.path.isdir(root / folder)) or (root / folder).samefile(folder):
+        return ""
+    # A file that only this process has matters to a listing. Otherwise, it may be the job's own output.
+    bases = (root, Path()) if is_listing else (root,)
+    files = {each.relative_to(base) for base in bases for each in (base / folder).rglob("*") if each.is_file()}
+    data = sorted(each for each in files if each.suffix not in (".py", ".pyc"))
+    return next((str(each) for each in data if file_checksum(root / each) != file_checksum(each)), "")
 
 
 def _files_below(root: Path, paths: list[str], names: frozenset[str]) -> Iterator[str]:
@@ -154,6 +175,14 @@ def _relative_paths(text: str, nodes: list[ast.AST]) -> list[str]:
         calls = [each for each in nodes if getattr(getattr(each, "func", None), "attr", "") not in _JOINING_METHODS]
         nodes = _first_arguments(calls, nodes)
     return _literals(nodes)
+
+
+def _may_take_path(node: ast.AST) -> bool:
+    """Return whether a call's first argument may be a path that starts at the working directory."""
+    name = _called_name(node)
+    if name in _JOINING_METHODS:  # `glob` is also a function of the module with that name
+        return isinstance(node, ast.Call) and ast.unparse(node.func) in ("glob", "glob.glob")
+    return name not in _NAMING_CALLS
 
 
 def _called_name(node: ast.AST) -> str:

@@ -317,7 +317,11 @@ def test_an_upgrade_is_refused_if_a_relative_path_leads_to_the_older_file(tmp_pa
         ('open(f"data/{name}.txt")', True),
         ('Path("data").glob("*.txt")', True),
         ('import importlib; RATES = "data/rates.txt"; open(RATES)', True),
+        ('[open("data/" + name) for name in os.listdir("data")]', True),
+        ('FOLDER = "data"; Model.from_pretrained(FOLDER)', True),
+        ('glob.glob("data/*")', True),
         ('Path(__file__).parent / "data" / "rates.txt"', False),
+        ('Path(__file__).parent.glob("data/*"), os.listdir(Path(__file__).parent / "data")', False),
         ('importlib.resources.files("data") / "rates.txt"', False),
         ('Path(__file__).parent / "data" / "rates.txt", response.get("data")', False),
         ('__file__; FOLDER = "data"; open(os.path.join(FOLDER, "rates.txt"))', True),
@@ -335,6 +339,17 @@ def test_a_relative_path_is_found_if_it_is_joined_from_parts(tmp_path, monkeypat
     if "import settings" in source:
         sources["settings"] = "BASE = Path(__file__).parent", str(tmp_path / "new/settings.py"), None
     assert stale_relative_path(sources) == ("data/rates.txt" if is_stale else "")
+
+
+@pytest.mark.parametrize("holder", ["old", "new"])
+def test_a_listed_directory_is_stale_if_only_one_release_has_a_file(tmp_path, monkeypatch, holder):
+    for release in "old", "new":
+        (tmp_path / release / "data").mkdir(parents=True)
+    monkeypatch.chdir(tmp_path / "old")
+    sources = {"bazaar": ('Path("data").iterdir()', str(tmp_path / "new/bazaar.py"), None)}
+    assert stale_relative_path(sources) == ""
+    (tmp_path / holder / "data/rates").write_text("")
+    assert stale_relative_path(sources) == "data/rates"
 
 
 @pytest.mark.parametrize(
