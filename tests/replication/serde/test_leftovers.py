@@ -196,7 +196,25 @@ class Finalizing(Sender):
         return rounds
 
 
-@pytest.mark.parametrize("kind", [Leasing, Holding, Finalizing])
+class HoldingInList(Sender):
+    async def send(self, how):
+        _leases, rounds = {"held": [Lease()]}, 0
+        while await self.wake.get():
+            rounds += 1
+        return rounds
+
+
+class FinalizingInPart(Sender):
+    async def send(self, how):
+        whole, rounds = Part(), 0
+        whole.parts = (Part(),)
+        weakref.finalize(whole.parts[0], int)
+        while await self.wake.get():
+            rounds += 1
+        return rounds
+
+
+@pytest.mark.parametrize("kind", [Leasing, Holding, Finalizing, HoldingInList, FinalizingInPart])
 def test_no_upgrade_copies_or_drops_a_tasks_variable_that_has_a_finalizer(kind):
     with SimulatedCluster() as cluster:
         sender = rayrdma.replicated(kind).options(name="sender").remote()

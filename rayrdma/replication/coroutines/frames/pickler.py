@@ -5,10 +5,20 @@ from __future__ import annotations
 import asyncio
 import gc
 import pickle
+from collections import deque
 from contextlib import suppress
 from contextvars import Context, ContextVar, Token
 from operator import methodcaller
-from types import BuiltinMethodType, CellType, CodeType, FunctionType, MethodType, NoneType, TracebackType
+from types import (
+    BuiltinMethodType,
+    CellType,
+    CodeType,
+    FunctionType,
+    MethodType,
+    NoneType,
+    SimpleNamespace,
+    TracebackType,
+)
 from typing import Any
 from weakref import getweakrefcount
 
@@ -26,6 +36,7 @@ from rayrdma.replication.serde.definitions import is_importable
 from rayrdma.replication.serde.finalizers import DISARMED_CLASSES, has_users_finalizer
 from rayrdma.replication.serde.local_values import is_local_value
 from rayrdma.replication.serde.pickling import CloudPickler, Reduced
+from rayrdma.replication.serde.plain_data import is_of_library
 from rayrdma.replication.serde.references import Reference
 from rayrdma.replication.serde.refusals import CannotKeep, is_tolerated
 from rayrdma.replication.serde.script_classes import was_pickled
@@ -33,6 +44,7 @@ from rayrdma.replication.serde.state import has_own_finalizer
 from rayrdma.replication.serde.values import dump_state
 
 _FUNCTION_ATTRIBUTES = "__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__", "__dict__"
+_CONTAINERS = list, tuple, set, frozenset, dict, deque, SimpleNamespace
 _MUTABLE_BUILTINS = dict, list, set, bytearray
 _ONLY_IN_FRAMES = frozenset({*layout.PREFIXES, Token, TracebackType})
 _EXCEPTION_LINKS = "__cause__", "__context__", "__suppress_context__"
@@ -58,6 +70,7 @@ class FramePickler(CloudPickler):
         self._is_instance_checked = False
         self._deferred_variables: list[Reduced] = []
         self._owners: dict[int, Any] = {}  # instances by the id of their __dict__; empty until a frame may hold one
+        self._harmless: set[int] = set()  # ids of parts that a dead variable may hold
 
     def reducer_override(self, part: Any) -> Any:
         kind: type = type(part)
@@ -123,12 +136,28 @@ class FramePickler(CloudPickler):
             if type(value) in _MUTABLE_BUILTINS:  # pickle does not pass these to `reducer_override`
                 _refuse_local_value(value)
         refuse_paired_sets(layout.code_of(owner), with_dead_variables)
+        for index, name in enumerate(layout.code_of(owner).co_varnames):
+            if frame.slots[index] is not with_dead_variables.slots[index]:
+                self._refuse_finalizers(name, with_dead_variables.slots[index])
         if not {"__dict__", "vars"}.isdisjoint(layout.code_of(owner).co_names):
             self._note_owners(with_dead_variables.slots)
         if self._owners:
             frame.slots[:] = map(self._attached, frame.slots)
         state = owner.__name__, owner.__qualname__, *frame
         return _filled(loading.new_frame, (self._definitions.of(layout.function_of(owner)),), state, loading.fill_frame)
+
+    def _refuse_finalizers(self, name: str, dead: Any) -> None:
+        """Refuse to omit a variable that is never read again, but keeps a finalizer from running until it ends."""
+        level = {id(dead): dead} if _is_users_holder(dead) or getweakrefcount(dead) else {}
+        if level and not self._harmless:
+            self._harmless.update(self.memo.copy())  # the state keeps these parts alive in any case
+        seen: set[int] = set()
+        while level := {key: part for key, part in level.items() if key not in seen and key not in self._harmless}:
+            seen.update(level)
+            if fault := next(filter(None, map(_finalizer_fault, level.values())), ""):
+                raise CannotKeep(f"in the variable {name}, {fault}", "clean up in a finally block")
+            level = {id(part): part for part in gc.get_referents(*filter(_is_users_holder, level.values()))}
+        self._harmless |= seen
 
     def _note_owners(self, variables: list[Any]) -> None:
         """Record the instances among a frame's variables, and the first time also those in the state."""
@@ -177,8 +206,7 @@ def _without_dead_variables(frame: layout.Frame, code: CodeType) -> layout.Frame
     frame = frame._replace(slots=frame.slots.copy())
     for index, name in enumerate(code.co_varnames):
         value = frame.slots[index]
-        is_kept = type(value) in (CellType, layout.Bits) or _finalizer_fault(value)  # which uses it at the end
-        if not (is_kept or is_live(code, frame.instruction, name, value)):
+        if not (type(value) in (CellType, layout.Bits) or is_live(code, frame.instruction, name, value)):
             frame.slots[index] = None
     return frame
 
@@ -198,6 +226,13 @@ def _is_closure_class(cls: type) -> bool:
 def _refuse_local_value(part: Any) -> None:
     if is_local_value(part):
         raise CannotKeep("it comes from @rayrdma.local", "read that property again after each await, or use a step")
+
+
+def _is_users_holder(part: Any) -> bool:
+    """Return whether a part is a container or the user's object. A library's, such as a task, may lead anywhere."""
+    kind: type = type(part)
+    is_users = not is_of_library(kind) and not kind.__module__.startswith("rayrdma.") and not issubclass(kind, type)
+    return is_users or issubclass(kind, _CONTAINERS)
 
 
 def _finalizer_fault(part: Any) -> str:
