@@ -19,7 +19,7 @@ from collections.abc import Callable, MutableMapping, MutableSequence, MutableSe
 from functools import partial
 from itertools import takewhile
 from operator import attrgetter
-from sys import gettrace, settrace
+from sys import getrefcount, gettrace, settrace
 from types import CodeType, FrameType
 from typing import Any, NamedTuple, TypeAlias
 
@@ -131,7 +131,7 @@ class WritingLines:
         return None
 
     def _trace(self, read: Callable[[], bytes]) -> bytes:
-        untrusted, traced, unstoppable, caching = self.untrusted, self._traced, self._unstoppable, self._caching
+        untrusted, traced, unstoppable, caching = self.untrusted, self._traced, self._unstoppable, {*self._caching}
         storing: FrameType | None = None  # the frame that is on a caching line, which is complete at its next event
         may_have_cached = False
 
@@ -143,7 +143,10 @@ class WritingLines:
         def on_line(key: _Function, frame: FrameType, event: str, _: Any) -> None:
             nonlocal storing, may_have_cached
             may_have_cached |= frame is storing
-            if (line := (key, frame.f_lineno)) in untrusted and event == "line":
+            if (line := (key, frame.f_lineno)) in caching and event == "line" and not may_have_cached:
+                if all(_is_only_holder(frame, write.target[0]) for write in self._lines[line]):
+                    caching.remove(line)  # such an object ends with the read, so it is no cache
+            if line in untrusted and event == "line":
                 changed = self._changed_at(line, frame, instance := _running_instance())
                 if not may_have_cached or ids_in_state(instance, {*map(id, changed)}):
                     self._stop()
@@ -181,6 +184,13 @@ class WritingLines:
 def _running_instance() -> Any:
     # A pooled actor may not be loaded before its read has begun.
     return getattr(current_context(None), "value", None)
+
+
+def _is_only_holder(frame: FrameType, name: str) -> bool:
+    """Return whether nothing but a frame's variable refers to its value."""
+    variables = frame.f_locals
+    # The argument is a reference too. So is the item in ``f_locals``, which is a copy before Python 3.13.
+    return name in variables and getrefcount(variables[name]) <= 2 + (type(variables) is dict)
 
 
 def _with_tracer(tracer: Callable[[FrameType, str, Any], Any], read: Callable[[], bytes]) -> bytes:

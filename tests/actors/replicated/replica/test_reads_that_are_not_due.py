@@ -170,6 +170,15 @@ class Shop:
             return self.generator.random()
 
     @rayrdma.read
+    def library_after_own_writes(self, key):
+        names, groups = list(self.ids), defaultdict(list)
+        names.sort()
+        for name in names:
+            groups[name].append(name)
+        if key:
+            return self.generator.random()
+
+    @rayrdma.read
     def library_function(self, key):
         if key:
             np.copyto(
@@ -363,6 +372,9 @@ def index(text, known={}):
         for word in text.split():
             known[text][word[0]].append(word)
     return known[text]
+
+def empty(text, known={}):
+    return known.setdefault(text, {})
 """
 exec(compile(LIBRARY, np.__file__, "exec"), library)
 
@@ -411,6 +423,16 @@ class Words(Caching):
         return index_cache[text]
 
     @rayrdma.read
+    def by_variable(self, text):
+        index = library["empty"](text)
+        if not index:
+            for word in text.split():
+                index[word[0]] = [word]
+                if word == "axe":
+                    np.min(self.heap)
+        return index
+
+    @rayrdma.read
     def by_helper(self, text):
         return words_in(index_cache, text, self.heap)
 
@@ -426,7 +448,7 @@ class Words(Caching):
             return registering.names[texts[0]]
 
 
-@pytest.mark.parametrize("method", ["by_attribute", "by_default", "by_branch", "by_helper", "by_library"])
+@pytest.mark.parametrize("method", [name for name in vars(Words) if name.startswith("by_") and name != "by_import"])
 def test_no_read_is_stopped_while_it_fills_a_cache(method):
     index_cache.clear()
     sessions = LedActor(Words).sessions
