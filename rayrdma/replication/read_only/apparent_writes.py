@@ -228,6 +228,8 @@ def _has_active_part(parts: list[Any], names: frozenset[str]) -> bool:
     inspected: set[type] = {*_PLAIN_TYPES}
     for part in islice(parts, MAX_SEARCHED_PARTS):  # breadth-first: the loop appends to the list
         kind: type = type(part)
+        if isinstance(part, type):  # a class is not stored, but each Enum member refers to its own
+            continue
         if kind not in inspected:
             inspected.add(kind)
             used = (name for name in (*_OPERATORS, *names) if any(_methods_named(kind, name)))

@@ -2,6 +2,7 @@
 
 import collections
 import dataclasses
+import enum
 import operator
 from itertools import groupby
 
@@ -118,6 +119,12 @@ def test_a_fork_finds_a_change_that_the_code_does_not_show(simulated_cluster, op
 def test_only_a_read_that_may_write_makes_its_caller_wait():
     suspects = {name for name in ("id_of", "count", "visit", "get", "page") if seems_to_write(Vocabulary(3), name)}
     assert suspects == {"id_of", "count", "visit"}
+
+
+def test_an_enum_member_in_a_record_makes_no_caller_wait():
+    words = Vocabulary(1)
+    words.records[0].number = enum.Enum("Status", "NEW PAID").NEW
+    assert not seems_to_write(words, "get")
 
 
 def guess(body):
