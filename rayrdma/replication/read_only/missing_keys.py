@@ -9,14 +9,14 @@ from __future__ import annotations
 from _thread import get_ident
 from collections import defaultdict
 from collections.abc import Callable
-from sys import _getframe
+from sys import _getframe, getrefcount
 from types import FrameType
 from typing import Any
 
 from rayrdma.replication.serde.builtin_classes import set_member
 
-Listener = Callable[[FrameType, object], None]
-"""Gets the frame that looks the key up, and the table. If it raises, the key is not added."""
+Listener = Callable[[FrameType, object, int], None]
+"""Gets the frame that looks the key up, the table, and its reference count. If it raises, the key is not added."""
 _MEMBERS = vars(defaultdict)
 _ORIGINAL = _MEMBERS["__missing__"]
 _listeners: dict[int, Listener] = {}  # by thread
@@ -26,7 +26,9 @@ class _Trap:
     # A function would lie between the user's frame and the factory's, and hide the latter from a write's hook.
     def __get__(self, table: object, owner: type) -> Any:
         if table is not None and (listener := _listeners.get(get_ident())) is not None:
-            listener(_getframe(1), table)
+            frame = _getframe(1)
+            _ = frame.f_locals  # before Python 3.13 this adds references, which must not depend on a tracer
+            listener(frame, table, getrefcount(table))
         elif not _listeners:
             set_member(defaultdict, "__missing__", _ORIGINAL)
             if _listeners:  # another thread has just started a read

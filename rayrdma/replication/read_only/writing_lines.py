@@ -46,6 +46,9 @@ Path: TypeAlias = tuple[str, ...]
 _Function: TypeAlias = tuple[str, int]
 """A function's name and first line. An id would not do, because a script's class gets new code with each load."""
 _Line: TypeAlias = tuple[_Function, int]
+_Site: TypeAlias = tuple[frozenset[tuple[_Function, int]], int]
+"""The instructions that have led from the method to a miss, and the number of references to the table."""
+_MAX_SITE_REFERENCES = 10
 _function_of: Callable[[CodeType], _Function] = attrgetter("co_qualname", "co_firstlineno")
 _ITEM, _RESULT, _GLOBAL = "[]", "()", "<global>"
 _CONTAINERS = MutableMapping, MutableSequence, MutableSet
@@ -81,7 +84,7 @@ class WritingLines:
     def __init__(self, lines: dict[_Line, list[_Write]], code: list[CodeType]) -> None:
         self._lines, self._method = lines, _function_of(code[0])
         self._with_finally = {*map(_function_of, filter(_handles_everything, code))}
-        self._trusted_misses: set[frozenset[tuple[_Function, int]]] = set()
+        self._trusted_misses: set[_Site] = set()
         # Once such a line is trusted, it may write to something that outlives the read but is not stored.
         self._caching = {line for line, writes in lines.items() if writes}
         self._stopped: list[Any] = []  # the instance whose read has just been stopped
@@ -112,21 +115,26 @@ class WritingLines:
         self._stopped.append(_running_instance())
         raise _Stopped
 
-    def _on_miss(self, frame: FrameType, table: object) -> None:
-        if (site := self._site_of(frame)) and site not in self._trusted_misses:
+    def _on_miss(self, frame: FrameType, table: object, references: int) -> None:
+        if (site := self._site_of(frame, references)) and site not in self._trusted_misses:
             if ids_in_state(_running_instance(), {id(table)}):
                 self._stop()
             self._trusted_misses.add(site)
 
-    def _site_of(self, frame: FrameType | None) -> frozenset[tuple[_Function, int]] | None:
-        """Return the instructions that have led from the method to a frame, or None if that works for rayrdma."""
+    def _site_of(self, frame: FrameType | None, references: int) -> _Site | None:
+        """Return where a frame has missed a key, or None if it works for rayrdma.
+
+        ``self.tables.get(name, defaultdict(int))[key]`` may miss in the read's own table or in one of the state.
+        The latter has one more reference, so trust in the former does not extend to it.
+        """
         site = []
         while frame is not None and not str(frame.f_globals.get("__name__")).startswith("rayrdma."):
             if frame.f_code.co_name == "<module>":  # an import that was stopped would repeat its effects
                 break
             site.append((function := _function_of(frame.f_code), frame.f_lasti))
             if function == self._method:
-                return frozenset(site)  # so that recursion does not produce ever new ones
+                # The set and the limit keep recursion from producing ever new sites.
+                return frozenset(site), min(references, _MAX_SITE_REFERENCES)
             frame = frame.f_back
         return None
 
@@ -143,9 +151,9 @@ class WritingLines:
         def on_line(key: _Function, frame: FrameType, event: str, _: Any) -> None:
             nonlocal storing, may_have_cached
             may_have_cached |= frame is storing
-            if (line := (key, frame.f_lineno)) in caching and event == "line" and not may_have_cached:
-                if all(_is_only_holder(frame, write.target[0]) for write in self._lines[line]):
-                    caching.remove(line)  # such an object ends with the read, so it is no cache
+            may_cache = (line := (key, frame.f_lineno)) in caching and event == "line" and not may_have_cached
+            if may_cache and all(_is_only_holder(frame, write.target[0]) for write in self._lines[line]):
+                caching.remove(line)  # such an object ends with the read, so it is no cache
             if line in untrusted and event == "line":
                 changed = self._changed_at(line, frame, instance := _running_instance())
                 if not may_have_cached or ids_in_state(instance, {*map(id, changed)}):
@@ -172,7 +180,7 @@ class WritingLines:
             return on_event if _function_of(frame.f_code) in functions else None
 
         read = partial(_with_tracer, on_event, checked) if gettrace() is None else checked
-        result = read_with_listener(read, lambda frame, _: misses.append(self._site_of(frame)))
+        result = read_with_listener(read, lambda frame, _, count: misses.append(self._site_of(frame, count)))
         if "is read-only but changes" not in error_in(result):
             self._trusted_misses.update(filter(None, misses))
             found = ids_in_state(instance, {key for parts in targets.values() for key in parts})

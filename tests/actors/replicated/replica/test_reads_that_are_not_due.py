@@ -134,6 +134,15 @@ class Shop:
         return self.stock["oslo"]["cellar"][key] if key else 0
 
     @rayrdma.read
+    def nested_or_default(self, key):
+        return self.stock["oslo"].get("cellar" if key else "attic", defaultdict(int))[key]
+
+    @rayrdma.read
+    def nested_variable_or_default(self, key):
+        table = self.stock["oslo"].get("cellar" if key else "attic", defaultdict(int))
+        return table[key]
+
+    @rayrdma.read
     def nested_by_helper(self, key):
         return count(self.stock[""], key) if key else count(defaultdict(int), key)
 
