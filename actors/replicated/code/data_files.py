@@ -20,6 +20,7 @@ _PATH_CALLS = "Path", "PurePath", "join", "abspath", "realpath", "listdir", "sca
 _LISTING_CALLS = "listdir", "scandir", "walk", "iterdir", "glob", "iglob", "rglob"
 _NAMING_CALLS = "get", "pop", "setdefault", "append", "add", "print", "getLogger", "files", "read_text", "get_data"
 """Common calls whose first argument is a key, a text or a package, even if a directory has that name."""
+_PATH_OPTION = re.compile("(dir|directory|folder|path)$")
 
 
 class DataFile(NamedTuple):
@@ -137,24 +138,52 @@ def stale_relative_path(sources: Mapping[str, Source]) -> str:
                 are_two = Path(path).is_file() and (root / path).is_file() and not (root / path).samefile(path)
                 if are_two and file_checksum(root / path) != file_checksum(Path(path)):
                     return path
-        # A call that is given a directory may read all of it, as `os.listdir` and a model's loader do.
-        calls = [each for each in nodes if _may_take_path(each)]
-        is_listing = any(_called_name(each) in _LISTING_CALLS for each in nodes)
-        for pattern in _literals(_first_arguments(calls, nodes)):
-            if path := _first_difference(root, pattern.partition("*")[0], is_listing):
-                return path
+        if path := _stale_in_directory(root, nodes, {each.partition(".")[0] for each in sources}):
+            return path
     return ""
 
 
-def _first_difference(root: Path, folder: str, is_listing: bool) -> str:
-    """Return a data file below a relative path that is not the same here as below ``root``, or an empty string."""
-    is_named = folder.strip("./") and not os.path.isabs(folder)
-    if not (is_named and os.path.isdir(folder) and os.path.isdir(root / folder)) or (root / folder).samefile(folder):
-        return ""
+def _stale_in_directory(root: Path, nodes: list[ast.AST], packages: set[str]) -> str:
+    """Return a stale file in a directory that a call may read as a whole, as `os.listdir` and a model's loader do."""
+    calls = [each for each in nodes if _may_take_path(each)]
+    is_listing = any(_called_name(each) in _LISTING_CALLS for each in nodes)
+    path_calls = [each for each in calls if _called_name(each) in (*_PATH_CALLS, *_LISTING_CALLS)]
+    certain = _patterns(_whole_first_arguments(path_calls, nodes))
+    options = [each.value for each in nodes if isinstance(each, ast.keyword) and _PATH_OPTION.search(each.arg or "")]
+    # An actor or an application often has the name of its package.
+    possible = _patterns([*_whole_first_arguments(calls, nodes), *options]) - packages
+    for pattern in sorted(certain | possible):
+        folder = os.path.dirname(pattern.partition("*")[0]) if "*" in pattern else pattern
+        if not (folder.strip("./") and not os.path.isabs(folder) and os.path.isdir(root / folder)):
+            continue
+        # A search in a directory that this process lacks would find nothing, without an error.
+        is_other = not (root / folder).samefile(folder) if os.path.isdir(folder) else is_listing and pattern in certain
+        if is_other and (path := _first_difference(root, folder, pattern, is_listing)):
+            return path
+    return ""
+
+
+def _patterns(nodes: list[ast.AST]) -> set[str]:
+    """Return the strings that some expressions may produce, with ``*`` for what is formatted into them."""
+    texts = []
+    for node in nodes:
+        if isinstance(node, ast.BinOp) and isinstance(node.op, ast.Mod):
+            node = node.left
+        elif isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.func.attr == "format":
+            node = node.func.value
+        if isinstance(node, ast.JoinedStr):
+            texts.append("".join(str(each.value) if isinstance(each, ast.Constant) else "*" for each in node.values))
+        texts += _literals([node])
+    return {re.sub(r"\{[^{}]*\}|%\d*[sd]", "*", each) for each in texts}
+
+
+def _first_difference(root: Path, folder: str, pattern: str, is_listing: bool) -> str:
+    """Return a matching data file in a folder that is not the same here as below ``root``, or an empty string."""
     # A file that only this process has matters to a listing. Otherwise, it may be the job's own output.
     bases = (root, Path()) if is_listing else (root,)
     files = {each.relative_to(base) for base in bases for each in (base / folder).rglob("*") if each.is_file()}
-    data = sorted(each for each in files if each.suffix not in (".py", ".pyc"))
+    start = os.path.normpath(pattern).partition("*")[0]
+    data = sorted(each for each in files if each.suffix not in (".py", ".pyc") and str(each).startswith(start))
     return next((str(each) for each in data if file_checksum(root / each) != file_checksum(each)), "")
 
 
@@ -191,12 +220,17 @@ def _called_name(node: ast.AST) -> str:
 
 
 def _first_arguments(calls: list[ast.AST], nodes: list[ast.AST]) -> list[ast.AST]:
-    """Return how the first argument of each call begins. ``nodes`` has the assignments to those that are variables."""
+    """Return how the first argument of each call begins."""
+    firsts = _whole_first_arguments(calls, nodes)
+    return [each.values[0] if isinstance(each, ast.JoinedStr) and each.values else each for each in firsts]
+
+
+def _whole_first_arguments(calls: list[ast.AST], nodes: list[ast.AST]) -> list[ast.AST]:
+    """Return the first argument of each call. ``nodes`` has the assignments to those that are variables."""
     firsts = [each.args[0] for each in calls if isinstance(each, ast.Call) and each.args]
     names = {each.id for each in firsts if isinstance(each, ast.Name)}
     assignments = (each for each in nodes if isinstance(each, ast.Assign))
-    firsts += (each.value for each in assignments if getattr(each.targets[0], "id", "") in names)
-    return [each.values[0] if isinstance(each, ast.JoinedStr) and each.values else each for each in firsts]
+    return [*firsts, *(each.value for each in assignments if getattr(each.targets[0], "id", "") in names)]
 
 
 def _literals(nodes: list[ast.AST]) -> list[str]:

@@ -320,6 +320,13 @@ def test_an_upgrade_is_refused_if_a_relative_path_leads_to_the_older_file(tmp_pa
         ('[open("data/" + name) for name in os.listdir("data")]', True),
         ('FOLDER = "data"; Model.from_pretrained(FOLDER)', True),
         ('glob.glob("data/*")', True),
+        ('glob.glob("data/rat*.txt")', True),
+        ('open(f"data/rat{kind}.txt")', True),
+        ('open("data/rat{}.txt".format(kind))', True),
+        ('open("data/rat%s.txt" % kind)', True),
+        ('open(f"data/log_{day}.txt")', False),
+        ('Templates(directory="data")', True),
+        ('Response(kind="data")', False),
         ('Path(__file__).parent / "data" / "rates.txt"', False),
         ('Path(__file__).parent.glob("data/*"), os.listdir(Path(__file__).parent / "data")', False),
         ('importlib.resources.files("data") / "rates.txt"', False),
@@ -339,6 +346,28 @@ def test_a_relative_path_is_found_if_it_is_joined_from_parts(tmp_path, monkeypat
     if "import settings" in source:
         sources["settings"] = "BASE = Path(__file__).parent", str(tmp_path / "new/settings.py"), None
     assert stale_relative_path(sources) == ("data/rates.txt" if is_stale else "")
+
+
+@pytest.mark.parametrize(
+    ("source", "is_stale"), [('rayrdma.get_actor("shop")', False), ('Flask("shop")', False), ('os.walk("shop")', True)]
+)
+def test_a_name_is_not_taken_for_the_directory_of_its_package(tmp_path, monkeypatch, source, is_stale):
+    for release in "old", "new":
+        (tmp_path / release / "shop").mkdir(parents=True)
+        (tmp_path / release / "shop/rates.txt").write_text(release)
+    monkeypatch.chdir(tmp_path / "old")
+    text = f'{source}; open(Path(__file__).parent / "rates.txt")'
+    sources = {"shop.service": (text, str(tmp_path / "new/shop/service.py"), None)}
+    assert stale_relative_path(sources) == ("shop/rates.txt" if is_stale else "")
+
+
+@pytest.mark.parametrize("source", ['glob.glob("rules/*.json")', 'Path("rules").glob("*.json")'])
+def test_a_search_in_a_directory_that_a_release_adds_is_stale(tmp_path, monkeypatch, source):
+    # It would find nothing, without an error.
+    (tmp_path / "new/rules").mkdir(parents=True)
+    (tmp_path / "new/rules/tax.json").write_text("")
+    monkeypatch.chdir(tmp_path)
+    assert stale_relative_path({"bazaar": (source, str(tmp_path / "new/bazaar.py"), None)}) == "rules/tax.json"
 
 
 @pytest.mark.parametrize("holder", ["old", "new"])
