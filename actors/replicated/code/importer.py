@@ -17,10 +17,11 @@ import cloudpickle
 import msgspec
 
 from rayrdma.actors.replicated.code.bundle import NO_CODE, ClassCode, check_same_modules, read_code
-from rayrdma.actors.replicated.code.data_files import DataFile, stale_relative_path, upgrade_problem
+from rayrdma.actors.replicated.code.data_files import DataFile, upgrade_problem
 from rayrdma.actors.replicated.code.masked_files import MaskedFiles, mask_outdated
 from rayrdma.actors.replicated.code.migrations import Superseded
 from rayrdma.actors.replicated.code.ray_guard import install_ray_guard
+from rayrdma.actors.replicated.code.relative_paths import stale_relative_path
 from rayrdma.actors.replicated.code.result_check import check_results
 from rayrdma.actors.replicated.code.shipped_modules import ShippedModules, Source
 from rayrdma.actors.replicated.code.stray_threads import install_thread_guard
@@ -155,7 +156,6 @@ def _check_versions(encoded_old: bytes, encoded_new: bytes) -> None:
         raise Superseded("nothing was upgraded, because another upgrade was committed meanwhile; try again")
     if problem := upgrade_problem(old.data_files, new.data_files):
         raise UsageError(f"nothing was upgraded: {problem}")
-    # A process keeps the working directory of its job, and nothing shows which files compiled code opens there.
     if path := stale_relative_path(new.sources):
         raise UsageError(
             f"nothing was upgraded, because the relative path {path!r} would still lead to the running job's older "

@@ -14,7 +14,7 @@ import rayrdma
 from rayrdma.actors.replicated.api import upgrade
 from rayrdma.actors.replicated.code import masked_files
 from rayrdma.actors.replicated.code.bundle import NO_CODE, bundle_class
-from rayrdma.actors.replicated.code.data_files import stale_relative_path
+from rayrdma.actors.replicated.code.relative_paths import stale_relative_path
 from rayrdma.actors.replicated.directory.recovery import restore_all
 from rayrdma.actors.replicated.hosting import creation
 from rayrdma.actors.replicated.replica.missing_environment import find_missing
@@ -319,6 +319,9 @@ def test_an_upgrade_is_refused_if_a_relative_path_leads_to_the_older_file(tmp_pa
         ('import importlib; RATES = "data/rates.txt"; open(RATES)', True),
         ('[open("data/" + name) for name in os.listdir("data")]', True),
         ('FOLDER = "data"; Model.from_pretrained(FOLDER)', True),
+        ('self.folder = "data"; load(self.folder)', True),
+        ('def f(self, where="data"): self.model: str = where; load(self.model)', True),
+        ('FOLDER = "data"; load(Path(__file__).parent / FOLDER)', False),
         ('glob.glob("data/*")', True),
         ('glob.glob("data/rat*.txt")', True),
         ('open(f"data/rat{kind}.txt")', True),
