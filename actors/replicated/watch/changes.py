@@ -99,6 +99,12 @@ class Changes:
             if contents not in self._compared and contents.holds(value):
                 self._compare(contents, is_new=False)
 
+    def expect_change_of(self, value: Any) -> None:
+        """Note that the user's code calls a library's method whose name says that it changes its object."""
+        for contents, label in self._labels.items():
+            if contents.holds(value) and any(each is value for each in contents.opaque):
+                self._add_fingerprints(contents, label, [value])
+
     def unset_attributes(self, name: str) -> list[Place]:
         """Return the attributes of the compared objects that have some name, and may be set up on first use."""
         return [

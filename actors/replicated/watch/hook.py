@@ -7,6 +7,7 @@ the variables that each function of the user names. Those variables are compared
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Callable
 from dis import opmap
@@ -74,6 +75,12 @@ _WITH_INPUTS: WeakSet[Any] = WeakSet()
 _REPLACERS = {"sys.setprofile", *["_lsprof.Profiler.enable"] * (version_info < (3, 12))}
 """The functions that replace the hook. Later versions of cProfile work beside it."""
 _REPLACED = "the profile hook, which finds changes outside self; use a sampling profiler, such as py-spy"
+_CHANGING_METHOD = re.compile(
+    r"(add|append|clear|delete|extend|feed|fit|insert|partial_fit|pop|push|put|remove|reset|set|step|update)([A-Z_].*)?"
+)
+"""If the user's code calls such a method of a library's object, a change of that object is no cache."""
+_BUILDER_PACKAGES = ("sqlalchemy",)
+"""Their methods with such names return a new object, and fill the caches of the old one."""
 _SUSPENDS = CO_GENERATOR | CO_COROUTINE | CO_ASYNC_GENERATOR
 _LOOP_JUMPS = frozenset(code for name, code in opmap.items() if "BACKWARD" in name and "NO_INTERRUPT" not in name)
 
@@ -190,7 +197,7 @@ class ProfileHook:
             self._by_class.pop(verdicts.cls, None)
         verdicts.code.append(code)
         handler = self._handler_for(code, frame.f_globals)
-        if verdicts.known.origin(frame.f_globals.get("__name__")) is Origin.USER:
+        if self._is_users(frame):
             verdicts.leftovers.add_classes(frame)
         if code in verdicts.caches:
             handler = partial(self._on_cache_miss, handler)
@@ -221,13 +228,26 @@ class ProfileHook:
         if not known.has_function(module, code.co_qualname):
             return partial(self._on_unknown, f"calls {module}.{code.co_qualname}")
         if known.origin(module) is Origin.KNOWN:
-            return None
+            is_changing = code.co_varnames[:1] == ("self",) and _CHANGING_METHOD.fullmatch(code.co_name)
+            is_exempt = package_of(str(module)) in ("rayrdma", *_BUILDER_PACKAGES)
+            return self._on_changing_method if is_changing and not is_exempt else None
         names = Names(code, namespace, self._verdicts.cls, known)
         if any((names.variables, names.kept, names.unseen, names.missing_modules, names.may_view_tensor)):
             return partial(self._enter, names)
         return (
             partial(self._enter if names.attribute_setups else self._enter_storing, names) if names.may_store else None
         )
+
+    def _on_changing_method(self, frame: FrameType) -> None:
+        if self._changes is None or (caller := frame.f_back) is None:
+            return
+        while caller.f_back and caller.f_code.co_name in ("wrapper", "wrapped") and not self._is_users(caller):
+            caller = caller.f_back  # a library's decorator, as on the methods of scikit-learn
+        if self._is_users(caller):
+            self._changes.expect_change_of(frame.f_locals.get("self"))
+
+    def _is_users(self, frame: FrameType) -> bool:
+        return self._verdicts.known.origin(frame.f_globals.get("__name__")) is Origin.USER
 
     def _on_task_definition(self, frame: FrameType) -> None:
         self._skipped = frame
@@ -351,7 +371,7 @@ class ProfileHook:
             self._record().add_contents(contents, variable, is_new)
         elif not (is_new or contents.has_same_items()):
             contents.record()
-        if variable.to_store < inf and not is_cache(variable.place.name):
+        if variable.to_store < inf and variable.is_certain and not is_cache(variable.place.name):
             self._record().add_stored_objects(contents, variable)
         if type(value) is CACHED and value in _WITH_INPUTS:
             self._count_input("entropy")  # another cached function may keep the result

@@ -6,7 +6,7 @@ import dis
 import math
 import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from enum import Enum
 from functools import lru_cache, partial
@@ -15,6 +15,7 @@ from inspect import getattr_static, unwrap
 from types import BuiltinFunctionType, CellType, CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple, cast
 
+from rayrdma.actors.replicated.watch.holdings import Holders
 from rayrdma.actors.replicated.watch.known import Known, Origin
 from rayrdma.actors.replicated.watch.outside_state import (
     ATOMS,
@@ -44,6 +45,7 @@ class Variable(NamedTuple):
         is_compared: whether a change of it matters. Otherwise only what it leads to does.
         to_store, to_release: after how many lookups the function changes a part of its value, or passes one on.
         lines: those that name it; empty if the function may reach it on any line.
+        is_certain: False if the function's store may well be into something else.
     """
 
     place: Place
@@ -51,6 +53,7 @@ class Variable(NamedTuple):
     to_store: float = math.inf
     to_release: float = 0
     lines: frozenset[int] = frozenset()
+    is_certain: bool = True
 
 
 class Names:
@@ -125,6 +128,10 @@ class Names:
             changed, released = (self._globals_on(each, namespace, cls, ()) for each in self._uses.uses_kept_by(keeper))
             yield from (Variable(place, True, lookups, math.inf) for place, lookups in changed)
             yield from (Variable(place, True, math.inf, lookups) for place, lookups in released)
+        holders = _holders_of(cls)
+        for held, is_changed in {*holders.used_by(self._uses)}:
+            place = Place(holders.namespaces[held.module], held.name, f"the global {held.name}", Origin.USER)
+            yield Variable(place, True, held.lookups if is_changed else math.inf, held.lookups, is_certain=False)
 
     def _globals_on(
         self, paths: set[Path], namespace: dict[str, Any], cls: type, callers: tuple[object, ...]
@@ -230,6 +237,9 @@ class Names:
         for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
             self._stored |= rebound & {name}
             self._add(Place(cell, name, f"the variable {name} of {code.co_qualname}", self._origin))
+
+
+_holders_of: Callable[[type], Holders] = lru_cache(maxsize=256)(Holders)
 
 
 @lru_cache(maxsize=256)

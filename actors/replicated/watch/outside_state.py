@@ -5,11 +5,11 @@ only has a summary, such as an array, is refused but not undone.
 
 These changes are not found:
 
-* Those through a reference that the instance holds, unless one method stores that, as in ``self.row = find(key)``, and
-  another changes it or passes it on. Finding one inside another object would compare every table in every call.
+* Those through a reference that has reached the instance in a way that `holdings` does not follow, such as a callback.
+  Finding all of those would compare every table in every call.
 * Those inside a known library's containers, such as ``sys.path``, which code extends just before an import, and those
-  that its functions make in its objects, unless `summaries` or `_HELD_ATTRIBUTES` covers them, or `uses` takes the call
-  for a store. Nothing tells such a change from a cache. The same goes for an Enum's members.
+  that its functions make in its objects, unless `summaries` or `_HELD_ATTRIBUTES` covers them, or the function's name
+  says that it stores. Nothing tells such a change from a cache. The same goes for an Enum's members.
 * Those that compiled code makes in a large value, unless `uses` lists the function.
 * Those in a tensor's gradient, or inside an object in a DataFrame's cell.
 """

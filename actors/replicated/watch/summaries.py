@@ -32,6 +32,10 @@ def summarizer(part: Any) -> tuple[Callable[[], object], int] | None:
             return partial(_checksum, part), 1 + _view(part).nbytes // _BYTES_PER_ITEM
     if inherits(kind, "pandas.core.generic"):
         return partial(_table_summary, part), 1 + part.size * 8 // _BYTES_PER_ITEM
+    for module, (summarize, count_items) in _DOCUMENTS.items():
+        if inherits(kind, module):
+            with suppress(Exception):  # it is another class of that module, or a closed image
+                return partial(_summary_or_none, summarize, part), 1 + count_items(part)
     return None if (read := _quick_summarizer(part)) is None else (read, 0)
 
 
@@ -103,6 +107,39 @@ def _table_summary(table: Any) -> list[object]:
         for each in [getattr(column, name) for name in _COLUMN_BUFFERS if hasattr(column, name)] or [column]:
             summary.append(_checksum(each) if hasattr(each, "__array_interface__") else (id(each), each))
     return summary
+
+
+def _summary_or_none(summarize: Callable[[Any], object], part: Any) -> object:
+    with suppress(Exception):
+        return summarize(part)
+    return None
+
+
+def _sparse_summary(matrix: Any) -> list[object]:
+    """Summarize a sparse matrix in its canonical form, because reading one may sort and merge its entries."""
+    rows = matrix.tocsr(copy=True)
+    rows.sum_duplicates()
+    rows.eliminate_zeros()
+    return [rows.shape, _checksum(rows.data), *(_checksum(each.astype("i8")) for each in (rows.indptr, rows.indices))]
+
+
+def _tree_summary(tree: Any) -> list[object]:
+    return [(each.tag, each.text, each.tail, [*each.items()], len(each)) for each in tree.iter()]
+
+
+def _message_summary(message: Any) -> list[object]:
+    return [([*each.raw_items()], each.is_multipart() or each._payload) for each in message.walk()]
+
+
+_DOCUMENTS: dict[str, tuple[Callable[[Any], object], Callable[[Any], int]]] = {
+    "xml.etree.ElementTree": (_tree_summary, lambda tree: sum(1 for _ in tree.iter())),
+    "xml.dom.minidom": (lambda node: node.toxml(), lambda node: node.toxml().count("<")),
+    "email.message": (_message_summary, lambda message: len(_message_summary(message))),
+    "bs4.element": (str, lambda tag: sum(1 for _ in tag.descendants)),
+    "PIL.Image": (lambda image: crc32(image.tobytes()), lambda image: image.width * image.height // _BYTES_PER_ITEM),
+    "scipy.sparse._base": (_sparse_summary, lambda matrix: matrix.nnz + matrix.shape[0]),
+}
+"""By the module of a base class, how to summarize the user's data in an object without its caches, and to count it."""
 
 
 def _tensor_summary(tensor: Any) -> object:

@@ -11,6 +11,7 @@ import math
 import re
 from collections import defaultdict
 from collections.abc import Iterator
+from dataclasses import dataclass, field
 from functools import lru_cache
 from itertools import pairwise, product
 from types import CodeType
@@ -20,8 +21,11 @@ from rayrdma.replication.read_only.apparent_writes import CHANGING_NAMES
 Path = tuple[str, ...]
 """How code has got a value: a variable's name, followed by attributes and `ITEM`s."""
 ITEM = "[]"
+KEY = "["
+"""Begins an `ITEM`, and the constant key that takes its place at the end of a path in `Statement.values`."""
 RESULT = "()"
 """Follows the name of a function, with whose result a path begins."""
+RETURNED: Path = ("<returned>",)
 _NEW: Path = ("<new>",)
 _UNKNOWN: Path = ("<unknown>",)
 _COMPUTED = "<computed>"
@@ -33,12 +37,14 @@ CHANGING_FUNCTIONS = frozenset(
     | {"shuffle", "setattr", "delattr", "setitem", "delitem", "iadd", "iconcat", "ior", "methodcaller", "pack_into"}
     | {"readinto", "copyto", "fill_diagonal", "place", "put", "put_along_axis", "putmask", "exec", "eval"}
     | {"__setattr__", "__delattr__", "__setitem__", "__delitem__", "isub", "iand", "ixor", "imul", "itruediv"}
+    | {"SubElement", "Draw"}
 )
 """These change an argument."""
 _CHANGING_METHODS = CHANGING_NAMES | {
     *("difference_update", "intersection_update", "symmetric_difference_update", "__iadd__", "__ior__"),
     *("fill", "partition", "resize", "byteswap", "frombytes", "fromlist"),
     *("fit", "fit_predict", "fit_transform", "partial_fit", "set_params"),
+    *("set", "appendChild", "removeChild", "setAttribute", "putpixel", "paste", "thumbnail", "setdiag", "decompose"),
 }
 _IN_PLACE = re.compile(r"[a-z]\w*[a-z]_")
 """The methods of PyTorch that change their tensor."""
@@ -48,6 +54,24 @@ _IGNORED = "NOP", "EXTENDED_ARG", "PRECALL", "KW_NAMES", "NOT_TAKEN", "RESUME", 
 _CONSTANTS = "LOAD_CONST", "LOAD_SMALL_INT"
 _RESULTS_OF_READS = "CONTAINS_OP", "COMPARE_OP", "IS_OP", "UNARY_NOT", "UNARY_NEGATIVE"
 _LOCAL_ACCESSES = re.compile(r"(LOAD|STORE)_FAST(?!_AND_CLEAR)")
+_STATEMENT_ENDS = "STORE_", "POP_TOP", "RETURN_", "RAISE_"
+
+
+@dataclass
+class Statement:
+    """What one statement does.
+
+    Attributes:
+        places: where it stores something.
+        values: what it passes on or stores, once for each time.
+        calls: each function, with its arguments.
+        inner_code: that of its comprehensions and lambdas.
+    """
+
+    places: set[Path] = field(default_factory=set)
+    values: list[Path] = field(default_factory=list)
+    calls: list[tuple[Path, list[Path]]] = field(default_factory=list)
+    inner_code: list[CodeType] = field(default_factory=list)
 
 
 class Uses:
@@ -55,6 +79,7 @@ class Uses:
 
     Attributes:
         returned: the paths of its results, other than its parameters.
+        statements: for `holdings`.
         may_view_tensor: whether it takes ``data`` or ``numpy`` of something other than ``self``.
     """
 
@@ -68,7 +93,14 @@ class Uses:
         self.may_view_tensor = False
         self._kept: set[tuple[Path, Path]] = set()  # each attribute or item, with what is stored in it
         self._released: set[Path] = {(name,) for name in code.co_cellvars}  # other code may get hold of these
-        for step in steps:
+        self.statements = [Statement()]
+        self._keys: dict[int, tuple[Path, str]] = {}  # by the id of a path, the constant key of its last lookup
+        for previous, step in pairwise([steps[0], *steps]):
+            self._key = previous.argval if previous.opname == "LOAD_CONST" and not step.is_jump_target else None
+            if previous.opname.startswith(_STATEMENT_ENDS) and _line_of(previous) != _line_of(step):
+                self.statements.append(Statement())
+            if step.opname == "RETURN_VALUE":
+                self.statements[-1].places.add(RETURNED)
             self.returned.update(self._stack[-1:] if step.opname == "RETURN_VALUE" else ())
             if step.is_jump_target and step.opname != "FOR_ITER":  # another branch may leave other values
                 self._release(len(self._stack))
@@ -78,25 +110,41 @@ class Uses:
         if any(type(each) is tuple and ("out" in each or "inplace" in each) for each in code.co_consts):
             self._targets.add(_UNKNOWN)
         # A method with a computed name may be one that changes its object.
-        self._targets |= {each[1:] for path in self._called for each in self._origins(path) if each[0] == _COMPUTED}
-        self._targets = {each for path in self._targets for each in self._origins(path)}
-        self._released = {each for path in self._released for each in self._origins(path)}
-        self.returned = {each for path in self.returned for each in self._origins(path) if self._is_outside(each)}
-        self._kept = {each for to, value in self._kept for each in product(self._origins(to), self._origins(value))}
+        self._targets |= {each[1:] for path in self._called for each in self.origins(path) if each[0] == _COMPUTED}
+        self._targets = {each for path in self._targets for each in self.origins(path)}
+        self._released = {each for path in self._released for each in self.origins(path)}
+        self.returned = {each for path in self.returned for each in self.origins(path) if self.is_outside(each)}
+        self._kept = {each for to, value in self._kept for each in product(self.origins(to), self.origins(value))}
         # After ``self.row = ROWS[key]``, a store into ``self.row`` is one into the table.
         self._targets |= {path for path in self._behind(self._targets) if not path[0].endswith(RESULT)}
+
+    @property
+    def targets(self) -> set[Path]:
+        """What the function changes."""
+        return self._targets
+
+    @property
+    def passed_on(self) -> set[Path]:
+        """What other code gets hold of, including the objects whose methods the function calls."""
+        return {*map(self.receiver_of, self._released)}
+
+    def receiver_of(self, path: Path) -> Path:
+        """Return the object whose method a path names, unless that is ``self``. Return any other path as it is."""
+        is_method = any(path[-1] == each[-1] for each in self._called) and path[:-1] not in ((), ("self",))
+        return path[:-1] if is_method else path
 
     def _behind(self, paths: set[Path]) -> set[Path]:
         """Return what some paths lead to through the values that this function keeps."""
         aliases = [(place, value) for place, value in self._kept if value not in (_NEW, _UNKNOWN)]
         return {value + path[len(place) :] for place, value in aliases for path in paths if path[: len(place)] == place}
 
-    def _is_outside(self, path: Path) -> bool:
+    def is_outside(self, path: Path) -> bool:
+        """Return whether a path begins with something other than a parameter or a local variable."""
         return path[0] not in self._code.co_varnames
 
     def uses_kept_by(self, keeper: Uses) -> tuple[set[Path], ...]:
         """Return the paths of what another method keeps in ``self``: those that this one changes, and passes on."""
-        return tuple({*filter(keeper._is_outside, keeper._behind(each))} for each in (self._targets, self._released))
+        return tuple({*filter(keeper.is_outside, keeper._behind(each))} for each in (self._targets, self._released))
 
     def lookups_before_store(self, name: str) -> float:
         """Return how many lookups lead from a name to what the function changes; infinite if it changes nothing."""
@@ -132,11 +180,18 @@ class Uses:
         return self._stack.pop() if self._stack else _UNKNOWN
 
     def _release(self, count: int) -> None:
-        self._released.update([self._pop() for _ in range(count)])
+        self._pass_on([self._pop() for _ in range(count)])
+
+    def _pass_on(self, paths: list[Path]) -> None:
+        self._released.update(paths)
+        self.statements[-1].values += [
+            (*path[:-1], KEY + self._keys[id(path)][1]) if id(path) in self._keys else path for path in paths
+        ]
 
     def _load(self, step: dis.Instruction) -> bool:
         name, stack = step.opname, self._stack
         if name in _CONSTANTS and type(step.argval) is not slice:
+            self.statements[-1].inner_code += [step.argval] * (type(step.argval) is CodeType)
             # ``getattr(value, "name")`` computes no name.
             stack.append((*_NEW, step.argval) if type(step.argval) is str and _is_getattr(stack[-3:-1]) else _NEW)
         elif name == "PUSH_NULL":
@@ -149,10 +204,12 @@ class Uses:
                 self._targets.add(_UNKNOWN)
             elif is_attribute and step.argval in _CHANGING_METHODS:
                 self._targets.add(owner)
+                self.statements[-1].places.add((*owner, ITEM))
             stack += [(*owner, step.argval), *[_NULL] * (_effect(step) - (not is_attribute))]
         elif accesses := _LOCAL_ACCESSES.findall(name):  # from Python 3.13 on, an instruction may have two
             for access, variable in zip(accesses, names_in(step), strict=True):
                 stack.append((variable,)) if access == "LOAD" else self._sources[variable].add(self._pop())
+                self.statements[-1].places.update([(variable,)] * (access == "STORE"))
         elif name in ("COPY", "SWAP") and step.argval <= len(stack):
             if name == "COPY":
                 stack.append(stack[-step.argval])
@@ -175,8 +232,9 @@ class Uses:
             self._targets.add(target := self._pop())
             if name.startswith("STORE_"):
                 value = self._pop()
-                self._kept.add(((*target, step.argval if name == "STORE_ATTR" else ITEM), value))
-                self._released.add(value)
+                self._kept.add((place := (*target, step.argval if name == "STORE_ATTR" else ITEM), value))
+                self.statements[-1].places.add(place)
+                self._pass_on([value])
         elif name == "BINARY_OP" and step.argrepr.endswith("="):  # ``+=`` changes a list or an array in place
             self._release(1)
             self._targets.add(target := self._pop())
@@ -191,7 +249,9 @@ class Uses:
             key, container = self._pop(), self._pop()
             if key != _NEW:  # it may be a slice, whose items are the container's own
                 self._released.add((*container, ITEM))
-            self._stack.append((*container, ITEM))
+            self._stack.append(item := (*container, ITEM))
+            if type(self._key) is str:
+                self._keys[id(item)] = item, self._key
         elif name == "GET_ITER":
             self._stack.append((*self._pop(), ITEM))
         elif name in ("CALL", "CALL_KW"):
@@ -214,12 +274,17 @@ class Uses:
         pair = self._pop(), self._pop()
         function = pair[1] if pair[0] == _NULL else pair[0]
         self._called.add(function)
+        # The `_NULL` beside an imported module takes that module's place in the path of its function.
+        named = (*pair[1], *function[1:]) if function[:1] == _NULL else function
+        self.statements[-1].calls.append((named, [*arguments]))
         is_named = function[:-1] in ((), ("self",)) and function != _UNKNOWN
         result = (function[-1] + RESULT,) if is_named else _UNKNOWN
         if function[1:] and _IN_PLACE.fullmatch(function[-1]):
             self._targets.add(function[:-1])
         if arguments and function[1:] and function[-1] in _KEEPING_METHODS:
             self._kept.add(((*function[:-1], ITEM), arguments[-1]))
+        if arguments and function[-1] in CHANGING_FUNCTIONS:
+            self.statements[-1].places.add(arguments[0])
         if function == ("len",):
             arguments, result = [], _NEW
         elif function == ("getattr",) and arguments[1:] and arguments[1][:1] == _NEW and arguments[1][1:]:
@@ -234,10 +299,10 @@ class Uses:
             arguments.append((*function[:-1], ITEM))
         else:
             arguments += pair
-        self._released.update(arguments)
+        self._pass_on(arguments)
         self._stack.append(result)
 
-    def _origins(self, path: Path, followed: frozenset[str] = frozenset()) -> Iterator[Path]:
+    def origins(self, path: Path, followed: frozenset[str] = frozenset()) -> Iterator[Path]:
         """Yield the paths that a path may stand for, with its local variable replaced by what was assigned to that."""
         name, code = path[0], self._code
         if name not in self._sources or name in code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]:
@@ -246,7 +311,7 @@ class Uses:
             yield from (_UNKNOWN, *((part,) for each in self._sources.values() for source in each for part in source))
         elif name not in followed:
             for source in self._sources.get(name, ()):
-                yield from self._origins(source + path[1:], followed | {name})
+                yield from self.origins(source + path[1:], followed | {name})
 
 
 def uses_of(code: CodeType) -> Uses:
@@ -265,6 +330,10 @@ def names_in(step: dis.Instruction) -> tuple[str, ...]:
     """Return the names of the variables or attributes that an instruction uses."""
     is_named = any(step.opcode in each for each in (dis.hasname, dis.haslocal, dis.hasfree))
     return () if not is_named else step.argval if type(step.argval) is tuple else (step.argval,)
+
+
+def _line_of(step: dis.Instruction) -> int | None:
+    return step.positions.lineno if step.positions else None
 
 
 def _effect(step: dis.Instruction) -> int:

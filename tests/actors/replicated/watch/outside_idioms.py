@@ -232,7 +232,7 @@ IDIOMS |= {
     "numpy_at": lambda n: np.add.at(MATRIX, (200, 0), n),
     "renamed_function": lambda n: push(HEAPS[500], n),
     "computed_method": lambda n: getattr(HEAPS[500], "APPEND".lower())(n),
-    "unlisted_function": lambda n: SECTIONS.set("section 5", "limit", str(n)),
+    "unlisted_function": lambda n: SECTIONS.read_dict({"section 5": {"limit": n}}),
     "lazy_attribute": lambda n: APPLICATION.users.names.append(n),
     "cached_property": lambda n: APPLICATION.groups.names.append(n),
     "singleton_by_new": lambda n: Singleton().names.append(n),

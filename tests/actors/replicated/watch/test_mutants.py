@@ -14,7 +14,15 @@ import pytest
 from rayrdma.actors.replicated.determinism.install import installed
 from rayrdma.actors.replicated.watch import hook
 from rayrdma.laboratory.mutants.diff import read_patches
-from tests.actors.replicated.watch import outside_idioms, test_bad_input, test_cost, test_hook, test_process_values
+from tests.actors.replicated.watch import (
+    outside_idioms,
+    test_bad_input,
+    test_cost,
+    test_documents,
+    test_holdings,
+    test_hook,
+    test_process_values,
+)
 from tests.simulation.mutants.mutant import Mutant
 from tests.simulation.test_execution_rules import install
 
@@ -44,6 +52,11 @@ SCENARIOS = {
     "kept_row": partial(
         with_monkeypatch, test_cost.test_a_change_of_a_value_that_an_earlier_call_has_kept_is_undone, "kept_row"
     ),
+    "nested_alias": partial(
+        with_monkeypatch, test_holdings.test_a_change_through_a_nested_alias_is_undone, "by_default"
+    ),
+    "library_model": partial(with_monkeypatch, test_documents.test_only_a_change_is_refused, "model", 3),
+    "library_document": partial(with_monkeypatch, test_documents.test_only_a_change_is_refused, "image", 3),
     "other_variable": partial(
         with_monkeypatch, test_hook.test_a_replay_notices_another_value_of_a_variable_which_the_log_lacks
     ),

@@ -1,0 +1,195 @@
+"""Finds the globals that an actor may hold inside another object, as after ``self.cart = Cart(PRICES)`` (rule E8).
+
+Whatever a statement passes on may end up anywhere inside what it stores. That errs on the side of a needless
+comparison, and never refuses a call by itself.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from enum import Enum
+from inspect import getattr_static, unwrap
+from types import BuiltinFunctionType, CodeType, FunctionType, MemberDescriptorType, ModuleType
+from typing import Any, NamedTuple
+
+from rayrdma.actors.replicated.watch.known import Known, Origin
+from rayrdma.actors.replicated.watch.outside_state import ATOMS, CACHED, MISSING, is_cache, is_plain_value
+from rayrdma.actors.replicated.watch.uses import ITEM, KEY, RESULT, RETURNED, Path, Statement, Uses, uses_of
+from rayrdma.model.containers import items_of
+
+_SHALLOW_COPIERS = frozenset({"dict", "list", "set", "tuple", "sorted", "copy", "min", "max", "choice", "sample"})
+_DEEP_COPIERS = frozenset({"deepcopy", "dumps", "str", "repr", "int", "float", "bool", "sum", "any", "all"})
+_CONTAINERS = dict, list, tuple
+
+
+class Held(NamedTuple):
+    """A part of a global, which is reached after some lookups."""
+
+    module: int
+    name: str
+    lookups: int
+
+
+Holdings = dict[Path, set[Held | str]]
+"""What each place may hold. A place begins with a parameter or is `RETURNED`, and a string stands for a parameter."""
+
+
+class Holders:
+    """The analysis of one class of actors, and of the user's functions that its methods call.
+
+    Attributes:
+        namespaces: the globals of each `Held.module`.
+    """
+
+    def __init__(self, cls: type) -> None:
+        self._cls, self._known = cls, Known(cls)
+        self.namespaces: dict[int, dict[str, Any]] = {}
+        self._by_code: dict[CodeType, Holdings] = {}
+        self._in_actor: list[tuple[Path, Held]] = []
+        # An actor starts from a copy of what its constructor keeps.
+        members = (each for base in cls.__mro__ for name, each in vars(base).items() if name != "__init__")
+        for method in self._users_functions(members):
+            for place, sources in self._holdings(method.__code__, method.__globals__).items():
+                self._in_actor += [(place, each) for each in sources if place[0] == "self" and isinstance(each, Held)]
+
+    def used_by(self, uses: Uses) -> Iterator[tuple[Held, bool]]:
+        """Yield what a method may reach through ``self``, and whether it changes that or only passes it on."""
+        for place, held in self._in_actor:
+            if any(path[: len(place)] == place for path in uses.targets):
+                yield held, True
+            elif any(path[: len(place)] == place[: len(path)] for path in uses.passed_on):
+                yield held, False
+
+    def _holdings(self, code: CodeType, namespace: dict[str, Any]) -> Holdings:
+        if code in self._by_code:
+            return self._by_code[code]
+        found: Holdings = {}
+        self._by_code[code] = found  # a recursive call gets what has been found so far
+        uses = uses_of(code)
+        for _ in range(2):  # in a loop, a value may be assigned to a local variable after its use
+            for statement in uses.statements:
+                self._add_statement(statement, uses, namespace, found)
+        return found
+
+    def _add_statement(self, statement: Statement, uses: Uses, namespace: dict[str, Any], found: Holdings) -> None:
+        def add(places: Iterable[Path], sources: set[Held | str]) -> None:
+            for place in places:
+                found[place] = found.get(place, set()) | sources
+
+        sources: set[Held | str] = set()
+        for value in _values_of(statement, namespace):
+            sources |= self._sources_of(value, uses, namespace, found)
+        for code in statement.inner_code:  # a comprehension, which does not return its items, but passes them on
+            inner = uses_of(code)
+            for value in (value for each in inner.statements for value in _values_of(each, namespace)):
+                sources |= {each for each in self._sources_of(value, inner, namespace, {}) if isinstance(each, Held)}
+        for function, arguments in statement.calls:
+            for callee in self._callees(function, namespace):
+                names = callee.__code__.co_varnames
+                is_new = callee.__name__ == "__init__" and function[-1] != "__init__"
+                receiver = [RETURNED if is_new else function[:-1]] * (names[:1] in (("self",), ("cls",)))
+                given = dict(zip(names[: callee.__code__.co_argcount], receiver + arguments, strict=False))
+                for place, held in [*self._holdings(callee.__code__, callee.__globals__).items()]:
+                    own: set[Held | str] = {each for each in held if isinstance(each, Held)}
+                    if RETURNED in (place, given.get(place[0])):
+                        sources |= own
+                    elif place[0] in given:
+                        add(uses.origins(given[place[0]] + place[1:]), own | sources if own != held else own)
+        for place in statement.places:
+            add([place] if len(place) == 1 else {place, *uses.origins(place)}, sources)
+
+    def _sources_of(self, value: Path, uses: Uses, namespace: dict[str, Any], found: Holdings) -> set[Held | str]:
+        sources: set[Held | str] = set()
+        for path in {value, *uses.origins(value)}:
+            if not uses.is_outside(path):
+                sources.add(path[0])
+            elif (held := self._global_on(path, namespace)) is not None:
+                sources.add(held)
+            plain = tuple(ITEM if each.startswith(KEY) else each for each in uses.receiver_of(path))
+            sources.update(*(each for place, each in found.items() if place[: len(plain)] == plain[: len(place)]))
+        return sources
+
+    def _global_on(self, path: Path, namespace: dict[str, Any]) -> Held | None:
+        """Return the user's global with which a path begins, unless that path only leads to immutable values."""
+        name, *rest = path
+        value = namespace.get(name := name.removesuffix(RESULT), MISSING)
+        if _is(value, ModuleType) and rest:
+            return self._global_on((*rest,), vars(value))
+        if value is MISSING or is_cache(name) or self._known.origin(namespace.get("__name__")) is not Origin.USER:
+            return None
+        if type(value) is not CACHED and not self._may_be_mutable(value, rest):
+            return None
+        self.namespaces[id(namespace)] = namespace
+        return Held(id(namespace), name, sum(each.startswith(KEY) for each in rest))
+
+    def _may_be_mutable(self, value: Any, path: list[str]) -> bool:
+        if value is None:  # it may be set up later
+            return True
+        if type(value) in ATOMS or _is(value, type | ModuleType | FunctionType | BuiltinFunctionType | Enum):
+            return False
+        if not path:
+            return _is(value, (*_CONTAINERS, set)) or not is_plain_value(value)
+        step, *rest = path
+        if step.startswith(KEY):
+            if not _is(value, _CONTAINERS):
+                return True
+            is_keyed = step != ITEM and _is(value, dict)
+            items = [dict.get(value, step.removeprefix(KEY))] if is_keyed else items_of(value)
+            return not items or any(each is not None and self._may_be_mutable(each, rest) for each in items)
+        member = getattr_static(value, step, None)
+        if callable(member) or _is(member, property):  # a library's method returns a new value
+            return _is(value, _CONTAINERS) or self._known.origin(type(value).__module__) is Origin.USER
+        if _is(member, MemberDescriptorType):
+            member = getattr(value, step, None)
+        return self._may_be_mutable(member, rest)
+
+    def _callees(self, function: Path, namespace: dict[str, Any]) -> Iterator[FunctionType]:
+        """Yield the user's functions that a call may run. A method is looked up by name, in all classes in sight."""
+        if (value := _named(function, namespace)) is not None or not function[1:]:
+            members = [getattr_static(value, "__init__") if _is(value, type) else value]
+        else:
+            classes = self._cls, *(each for each in [*namespace.values()] if _is(each, type))
+            members = [getattr_static(each, function[-1], None) for each in classes]
+        return self._users_functions(members)
+
+    def _users_functions(self, members: Iterable[Any]) -> Iterator[FunctionType]:
+        for member in members:
+            function = unwrap(member) if type(member) in (FunctionType, classmethod, staticmethod) else None
+            if type(function) is FunctionType and self._known.origin(function.__module__) is Origin.USER:
+                yield function
+
+
+def _is(value: Any, kind: Any) -> bool:
+    """Like ``isinstance``, which would make a lazy proxy load its object."""
+    return issubclass(type(value), kind)
+
+
+def _named(function: Path, namespace: dict[str, Any]) -> Any:
+    """Return the global or the module's member that a path names, or None."""
+    *owner, name = function
+    module = namespace.get(owner[0]) if len(owner) == 1 else None
+    return vars(module).get(name) if _is(module, ModuleType) else None if owner else namespace.get(name)
+
+
+def _values_of(statement: Statement, namespace: dict[str, Any]) -> set[Path]:
+    """Return what a statement passes on. Of a value that it only copies or searches, that is at most the items."""
+    values = [*statement.values]
+    for function, arguments in statement.calls:
+        callee, first = _named(function, namespace), arguments[0] if arguments else function
+        if first not in values:
+            continue
+        if function[-1] in _DEEP_COPIERS:
+            values.remove(first)
+        elif function[-1] in _SHALLOW_COPIERS or (arguments and type(callee) is BuiltinFunctionType):
+            values[values.index(first)] = (*(first if arguments else first[:-1]), ITEM)
+        elif arguments and type(callee) is FunctionType and (lookups := _lookups_of(callee.__code__)) is not None:
+            values.remove(first)
+            values += [(*first, *lookups, *each[1:]) for each in values if each[0] == function[-1] + RESULT]
+            values += [(*first, *lookups)] * bool(function[1:])  # the result of a module's function has no path
+    return {*values}
+
+
+def _lookups_of(code: CodeType) -> Path | None:
+    """Return the path from a function's first parameter to its result, if all that it does is to look that up."""
+    values = [value for statement in uses_of(code).statements for value in statement.values]
+    return values[0][1:] if len(values) == 1 and values[0][:1] == code.co_varnames[:1] else None

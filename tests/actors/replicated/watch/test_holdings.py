@@ -1,0 +1,157 @@
+"""A change of a global through an alias inside the instance is refused, and other writes compare no table."""
+
+import copy
+import dataclasses
+import logging
+import sys
+import types
+
+import pytest
+
+from rayrdma.actors.replicated.watch.hook import ProfileHook
+from rayrdma.actors.replicated.watch.outside_state import Contents
+from rayrdma.replication.state_machine.execution import Execution
+
+pytestmark = pytest.mark.versions
+ROWS = {}
+DEFAULTS = {"status": "new"}
+SETTINGS = types.SimpleNamespace(limit=3, names=[*range(1000)])
+logger = logging.getLogger(__name__)
+
+
+@dataclasses.dataclass
+class Cart:
+    rows: object = None
+
+    def attach(self, rows):
+        self.rows = rows
+
+    def load(self):
+        self.rows = ROWS
+
+    def tag(self):
+        self.rows[1]["tags"].append(1)
+
+
+class DefaultCart(Cart):
+    def __init__(self):
+        self.rows = ROWS
+
+
+def new_cart():
+    cart = Cart()
+    cart.rows = ROWS
+    return cart
+
+
+def attach(cart, rows):
+    cart.rows = rows
+
+
+class Shop:
+    def __init__(self):
+        self.cart, self.carts = Cart(), {}
+
+    def tag(self):
+        self.cart.rows[1]["tags"].append(1)
+
+    def tag_by_method(self):
+        self.cart.tag()
+
+    def _keep(self, rows):
+        self.cart.rows = rows
+
+
+def by_constructor(self):
+    self.cart = Cart(rows=ROWS)
+
+
+def by_default(self):
+    self.cart = DefaultCart()
+
+
+def by_factory(self):
+    self.cart = new_cart()
+
+
+def by_attribute(self):
+    self.cart.rows = ROWS
+
+
+def by_local_variable(self):
+    cart = Cart(ROWS)
+    self.cart = cart
+
+
+def by_shallow_copy(self):
+    self.cart.rows = ROWS.copy()
+
+
+def by_comprehension(self):
+    self.cart.rows = {key: ROWS[key] for key in range(2)}
+
+
+def by_loop(self):
+    self.cart.rows = []
+    for row in ROWS.values():
+        self.cart.rows.append(row)
+
+
+def by_literal(self):
+    self.cart.rows = {1: {"tags": ROWS[1]["tags"]}}
+
+
+def by_fallback(self, rows=None):
+    self.cart.rows = rows or ROWS
+
+
+WAYS = {name: function for name, function in [*globals().items()] if name.startswith("by_")} | {
+    "by_method": lambda self: self.cart.attach(ROWS),
+    "by_loading": lambda self: self.cart.load(),
+    "by_helper": lambda self: attach(self.cart, ROWS),
+    "by_own_method": lambda self: self._keep(ROWS),
+}
+
+
+def fill(size, monkeypatch):
+    monkeypatch.setattr(sys.modules[__name__], "ROWS", {n: {"price": n, "tags": []} for n in range(size)})
+
+
+def verdict(shop, method):
+    watch = ProfileHook(Execution())
+    watch.run(type(shop), getattr(shop, method), (), {})
+    return watch.undo_changes() or watch._execution.effect
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_a_change_through_a_nested_alias_is_undone(way, monkeypatch):
+    for size in 3, 1000:
+        fill(size, monkeypatch)
+        shop = type("Outlet", (Shop,), {"__module__": __name__, "open": WAYS[way]})()
+        shop.open()  # as in a replay, before this replica became the leader
+        for method in "tag", "tag_by_method":
+            assert verdict(shop, method).startswith("the global ROWS")
+            assert not ROWS[1]["tags"]
+
+
+class Orders:
+    def __init__(self):
+        self.orders = {}
+
+    def create(self, key=1):
+        row = ROWS[key]
+        self.orders["a"] = {"price": row["price"], "limit": SETTINGS.limit, "tags": []}
+        self.orders["b"] = copy.deepcopy(ROWS[key])
+        self.orders["c"] = dict(DEFAULTS)
+        self.catalog = Cart(ROWS)
+        logger.info("%s of %s", self.orders, ROWS)
+
+    def update(self):
+        self.orders["a"]["tags"].append(1)
+
+
+def test_an_update_compares_no_global_of_which_its_records_only_have_copies(monkeypatch):
+    fill(1000, monkeypatch)
+    (orders := Orders()).create()
+    monkeypatch.setattr(Contents, "has_same_items", lambda _: pytest.fail("a table was compared"))
+    assert not verdict(orders, "update")
