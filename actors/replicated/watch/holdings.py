@@ -1,4 +1,4 @@
-"""Finds the globals that an actor may hold inside another object, as after ``self.cart = Cart(PRICES)`` (rule E8).
+"""Finds the outside values that an actor may hold in another object, as after ``self.cart = Cart(PRICES)`` (rule E8).
 
 Whatever a statement passes on may end up anywhere inside what it stores. That errs on the side of a needless
 comparison, and never refuses a call by itself.
@@ -13,7 +13,7 @@ from types import BuiltinFunctionType, CodeType, FunctionType, MemberDescriptorT
 from typing import Any, NamedTuple
 
 from rayrdma.actors.replicated.watch.known import Known, Origin
-from rayrdma.actors.replicated.watch.outside_state import ATOMS, CACHED, MISSING, is_cache, is_plain_value
+from rayrdma.actors.replicated.watch.outside_state import ATOMS, CACHED, MISSING, Place, is_cache, is_plain_value
 from rayrdma.actors.replicated.watch.uses import ITEM, KEY, RESULT, RETURNED, Path, Statement, Uses, uses_of
 from rayrdma.model.containers import items_of
 
@@ -23,10 +23,9 @@ _CONTAINERS = dict, list, tuple
 
 
 class Held(NamedTuple):
-    """A part of a global, which is reached after some lookups."""
+    """A part of a variable, which is reached after some lookups. The variable is a key of `Holders.places`."""
 
-    module: int
-    name: str
+    variable: tuple[int, str]
     lookups: int
 
 
@@ -38,18 +37,18 @@ class Holders:
     """The analysis of one class of actors, and of the user's functions that its methods call.
 
     Attributes:
-        namespaces: the globals of each `Held.module`.
+        places: the globals, class attributes and defaults, by the id of their owner and their name.
     """
 
     def __init__(self, cls: type) -> None:
         self._cls, self._known = cls, Known(cls)
-        self.namespaces: dict[int, dict[str, Any]] = {}
+        self.places: dict[tuple[int, str], Place] = {}
         self._by_code: dict[CodeType, Holdings] = {}
         self._in_actor: list[tuple[Path, Held]] = []
         # An actor starts from a copy of what its constructor keeps.
         members = (each for base in cls.__mro__ for name, each in vars(base).items() if name != "__init__")
         for method in self._users_functions(members):
-            for place, sources in self._holdings(method.__code__, method.__globals__).items():
+            for place, sources in self._holdings(method).items():
                 self._in_actor += [(place, each) for each in sources if place[0] == "self" and isinstance(each, Held)]
 
     def used_by(self, uses: Uses) -> Iterator[tuple[Held, bool]]:
@@ -60,12 +59,20 @@ class Holders:
             elif any(path[: len(place)] == place[: len(path)] for path in uses.passed_on):
                 yield held, False
 
-    def _holdings(self, code: CodeType, namespace: dict[str, Any]) -> Holdings:
+    def _holdings(self, function: FunctionType) -> Holdings:
+        code, namespace = function.__code__, function.__globals__
         if code in self._by_code:
             return self._by_code[code]
         found: Holdings = {}
         self._by_code[code] = found  # a recursive call gets what has been found so far
         uses = uses_of(code)
+        defaults = zip(
+            reversed(code.co_varnames[: code.co_argcount]), reversed(function.__defaults__ or ()), strict=False
+        )
+        for name, value in (dict(defaults) | (function.__kwdefaults__ or {})).items():
+            place = Place({name: value}, name, f"the default of {name} in {code.co_qualname}", Origin.USER)
+            if value is not None and (held := self._held(place, [])) is not None:
+                found[name,] = {held}
         for _ in range(2):  # in a loop, a value may be assigned to a local variable after its use
             for statement in uses.statements:
                 self._add_statement(statement, uses, namespace, found)
@@ -89,7 +96,7 @@ class Holders:
                 is_new = callee.__name__ == "__init__" and function[-1] != "__init__"
                 receiver = [RETURNED if is_new else function[:-1]] * (names[:1] in (("self",), ("cls",)))
                 given = dict(zip(names[: callee.__code__.co_argcount], receiver + arguments, strict=False))
-                for place, held in [*self._holdings(callee.__code__, callee.__globals__).items()]:
+                for place, held in [*self._holdings(callee).items()]:
                     own: set[Held | str] = {each for each in held if isinstance(each, Held)}
                     if RETURNED in (place, given.get(place[0])):
                         sources |= own
@@ -101,10 +108,12 @@ class Holders:
     def _sources_of(self, value: Path, uses: Uses, namespace: dict[str, Any], found: Holdings) -> set[Held | str]:
         sources: set[Held | str] = set()
         for path in {value, *uses.origins(value)}:
-            if not uses.is_outside(path):
+            if uses.is_outside(path):
+                held = self._global_on(path, namespace)
+            else:
                 sources.add(path[0])
-            elif (held := self._global_on(path, namespace)) is not None:
-                sources.add(held)
+                held = self._class_attribute_on(path[1:], self._cls) if path[0] == "self" else None
+            sources.update([held] if held else ())
             plain = tuple(ITEM if each.startswith(KEY) else each for each in uses.receiver_of(path))
             sources.update(*(each for place, each in found.items() if place[: len(plain)] == plain[: len(place)]))
         return sources
@@ -115,12 +124,25 @@ class Holders:
         value = namespace.get(name := name.removesuffix(RESULT), MISSING)
         if _is(value, ModuleType) and rest:
             return self._global_on((*rest,), vars(value))
-        if value is MISSING or is_cache(name) or self._known.origin(namespace.get("__name__")) is not Origin.USER:
+        if _is(value, type):
+            return self._class_attribute_on((*rest,), value)
+        if value is MISSING or self._known.origin(namespace.get("__name__")) is not Origin.USER:
             return None
-        if type(value) is not CACHED and not self._may_be_mutable(value, rest):
+        return self._held(Place(namespace, name, f"the global {name}", Origin.USER), rest)
+
+    def _class_attribute_on(self, path: Path, cls: type) -> Held | None:
+        owner = next((base for base in cls.__mro__ if path and path[0] in vars(base)), None)
+        if owner is None or self._known.origin(owner.__module__) is not Origin.USER:
             return None
-        self.namespaces[id(namespace)] = namespace
-        return Held(id(namespace), name, sum(each.startswith(KEY) for each in rest))
+        place = Place(owner, path[0], f"{owner.__name__}.{path[0]}", Origin.USER)
+        is_data = place.read() is not None and not hasattr(type(place.read()), "__get__")
+        return self._held(place, [*path[1:]]) if is_data else None
+
+    def _held(self, place: Place, path: list[str]) -> Held | None:
+        if is_cache(place.name) or not (type(place.read()) is CACHED or self._may_be_mutable(place.read(), path)):
+            return None
+        self.places[variable := (id(place.owner), place.name)] = place
+        return Held(variable, sum(each.startswith(KEY) for each in path))
 
     def _may_be_mutable(self, value: Any, path: list[str]) -> bool:
         if value is None:  # it may be set up later

@@ -130,7 +130,7 @@ class Names:
             yield from (Variable(place, True, math.inf, lookups) for place, lookups in released)
         holders = _holders_of(cls)
         for held, is_changed in {*holders.used_by(self._uses)}:
-            place = Place(holders.namespaces[held.module], held.name, f"the global {held.name}", Origin.USER)
+            place = holders.places[held.variable]
             yield Variable(place, True, held.lookups if is_changed else math.inf, held.lookups, is_certain=False)
 
     def _globals_on(

@@ -134,6 +134,42 @@ def test_a_change_through_a_nested_alias_is_undone(way, monkeypatch):
             assert not ROWS[1]["tags"]
 
 
+class Tagged:
+    def __init__(self, tags=[]):  # noqa: B006
+        self.rows = {1: {"tags": tags}}
+
+
+class Stocked(Shop):
+    STOCK = {1: {"tags": []}}  # noqa: RUF012
+
+    def by_self(self):
+        self.cart = Cart(self.STOCK)
+
+
+class NamedStock(Shop):
+    def by_class(self):
+        self.cart = Cart(Stocked.STOCK)
+
+
+class DefaultStock(Shop):
+    def by_default(self):
+        self.cart = Tagged()
+
+
+@pytest.mark.parametrize(
+    ("method", "label"),
+    [
+        (Stocked.by_self, "Stocked.STOCK"),
+        (NamedStock.by_class, "Stocked.STOCK"),
+        (DefaultStock.by_default, "the default"),
+    ],
+)
+def test_so_is_one_of_a_class_attribute_or_a_default(method, label):
+    method(shop := globals()[method.__qualname__.partition(".")[0]]())
+    assert verdict(shop, "tag").startswith(label)
+    assert not shop.cart.rows[1]["tags"]
+
+
 class Orders:
     def __init__(self):
         self.orders = {}
