@@ -43,6 +43,7 @@ from tests.simulation.test_second_replay import (
     replay_in_rollback,
     snapshot_before_verdict,
     snapshot_of_follower,
+    snapshot_of_only_follower,
     stored_by_follower,
     unpicklable_state,
     wait_for_verdict,
@@ -387,6 +388,7 @@ SCENARIOS = {
         failover_during_move,
         joined_read,
         snapshot_of_follower,
+        snapshot_of_only_follower,
         unpicklable_state,
         replay_in_rollback,
     )

@@ -116,6 +116,20 @@ def snapshot_of_follower(_):
         assert cluster.run(lambda: has_diverged(actor), resume)[0]
 
 
+def snapshot_of_only_follower(_):
+    """The ring fills up after a call that no digest covers. No third replica has a replay of its own."""
+    with SimulatedCluster(storage=False) as cluster:
+        actor = with_undigested_call(cluster, replicas=2)
+        for _ in range(150):
+            actor.add(ballast=bytes(60_000))
+            cluster.advance(0.01)
+        for _ in range(200):
+            actor.add()
+        acknowledged = actor.get()
+        cluster.kill_leader(actor)
+        assert has_diverged(actor) or actor.get() == acknowledged
+
+
 def unpicklable_state(_):
     """The other parts of such a state are compared."""
     for draws in True, False:

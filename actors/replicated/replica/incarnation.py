@@ -200,7 +200,7 @@ class Incarnation:
         attributes = {"spec": spec, "modules": modules, "segments": segments, "socket": socket, "blobs": log_dir.blobs}
         attributes |= {"life": replica_id.life, "markers": markers, "clock": self.clock, "capacity": self.capacity}
         attributes |= {"on_diverged_leader": self._on_diverged_leader, "loaded_machines": self._loaded_machines}
-        attributes |= {"checked_methods": self._checked_methods, "fail": self.fail}
+        attributes |= {"checked_methods": self._checked_methods, "fail": self.fail, "membership": log_dir.membership}
         self.process: ReplicaProcess = ReplicaProcess(
             id,
             n,

@@ -20,6 +20,7 @@ from rayrdma.actors.replicated.code.importer import USER_PROCESS_MODULES, Module
 from rayrdma.actors.replicated.code.stray_threads import end_stray_threads
 from rayrdma.actors.replicated.common.forked_call import fork_call, fork_paused_call
 from rayrdma.actors.replicated.common.time_slices import TimeSlices
+from rayrdma.actors.replicated.node.membership import Membership
 from rayrdma.actors.replicated.node.segments import Segments
 from rayrdma.actors.replicated.replica.blob_carrier import BlobCarrier
 from rayrdma.actors.replicated.replica.election import StableOmega
@@ -136,6 +137,7 @@ class ReplicaProtocol(Protocol):
     Attributes:
         modules: where this process imports the actor's class from.
         segments: has the log's dimensions, and the memory set that it lives on.
+        membership: the replicas on this node.
         blobs: this node's large values.
         life: the incarnation number.
         clock: supplies the timestamps of log entries.
@@ -152,6 +154,7 @@ class ReplicaProtocol(Protocol):
     spec: ClassVar[ActorSpec]
     modules: ClassVar[Modules]
     segments: ClassVar[Segments]
+    membership: ClassVar[Membership]
     blobs: ClassVar[BlobFiles]
     life: ClassVar[int]
     clock: ClassVar[LogClock]
@@ -230,8 +233,9 @@ class ReplicaProtocol(Protocol):
         return pid == 0 or (pid is not None and is_process_running(pid))
 
     def _has_third_replica(self) -> bool:
-        is_reduced = self.segments.single_node and self.replica.state.sessions.size > LARGE_STATE_BYTES
-        return self.spec.replicas > 2 and not is_reduced
+        # The size is only an estimate. It spares most actors the listing of their directory.
+        may_be_reduced = self.segments.single_node and self.replica.state.sessions.size > LARGE_STATE_BYTES // 2
+        return self.spec.replicas > 2 and not (may_be_reduced and len(self.membership.registered()) <= 2)
 
     def _diverged(self, difference: Difference) -> None:
         if self.replica.leader is not None:

@@ -575,6 +575,8 @@ class Leader:
         state, snapshots = self.state, self.state.snapshots
         if snapshots.is_taker and state.is_large() and state.add_to_snapshot():
             return
+        if state.sessions.leaves_snapshots_to_leader():  # E9
+            return
         await self.process.sleep(FOLLOWER_SNAPSHOT_WAIT_MS)
         while self.needs_snapshot and not state.add_to_snapshot():
             if not await wait_for_other_snapshot(state, is_leader=True):

@@ -380,10 +380,10 @@ class Replica:
         if self.state.sessions.memories is not memories:
             self._leave_memories()
         if slot >= self.snapshots.slot + self.shape.ring // 2:
-            if not self.state.is_large():
-                self.state.take_snapshot()
-            else:
+            if self.state.is_large():
                 self._snapshot_due.happens()
+            elif not self.state.sessions.leaves_snapshots_to_leader():
+                self.state.take_snapshot()
 
     async def snapshot_large_state(self) -> None:
         """Take snapshots of a large state unless another replica does.
@@ -392,11 +392,14 @@ class Replica:
         """
         while True:
             await self._snapshot_due.next()
-            while self.state.lacks_snapshot and not self.snapshots.is_taker:
+            while self._may_take_snapshot() and not self.snapshots.is_taker:
                 if not await wait_for_other_snapshot(self.state, is_leader=False):
                     break
-            if self.state.lacks_snapshot and self.leader is None:
+            if self._may_take_snapshot() and self.leader is None:
                 self.state.take_snapshot()
+
+    def _may_take_snapshot(self) -> bool:
+        return self.state.lacks_snapshot and not self.state.sessions.leaves_snapshots_to_leader()
 
     async def catch_up_to(self, slot: int) -> None:
         """Catch up to a slot that has been overwritten, by searching all memories for a snapshot.

@@ -328,6 +328,10 @@ class Sessions:
         """Apply an `Audit`."""
         return b""
 
+    def leaves_snapshots_to_leader(self) -> bool:
+        """Return whether a follower's snapshot would replace the log with a replay that nothing else could check."""
+        return False
+
     def audits_before_serving(self) -> Sequence[Audit] | None:
         """Return what a new leader, which has applied the whole log, should propose now. None means: serve clients."""
         return None

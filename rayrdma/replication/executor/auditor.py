@@ -196,6 +196,11 @@ class Auditor(TryingFollower):
         has_calls = bool(self._unaudited) if self._host.is_leader() else not self.verifier.is_confirmed
         return has_calls and self.is_user_actor("") is not False  # a pool has no actor with the empty id
 
+    def leaves_snapshots_to_leader(self) -> bool:
+        # A leader cannot know which of its digests the follower has compared.
+        may_differ = self.is_user_actor("") is not False if self._host.is_leader() else self.has_undigested_calls
+        return may_differ and not self._host.has_third_replica()
+
     def audits_before_serving(self) -> Sequence[Audit] | None:
         if self.second_replay.is_complete:
             return None
