@@ -9,7 +9,6 @@ run never prompts, and writes no files unless ``storage`` is set.
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
@@ -18,6 +17,8 @@ from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
+
+from msgspec import structs
 
 from rayrdma.clusters.capacity import NotEnoughMemory
 from rayrdma.clusters.needs import Needs
@@ -34,15 +35,14 @@ from rayrdma.laboratory.results.replay import NotReproduced, Replay, explain_cha
 from rayrdma.laboratory.results.result import Result
 from rayrdma.laboratory.results.trace_file import TraceFile
 from rayrdma.laboratory.simulator.budget import rare_collections
-from rayrdma.laboratory.simulator.determinism import DEPENDS_ON_HASHES, TraceLines
+from rayrdma.laboratory.simulator.determinism import DEPENDS_ON_HASHES, TraceLines, trace_lines
 from rayrdma.laboratory.simulator.engine import SimulatedRound, simulate
-from rayrdma.laboratory.simulator.tracing import BEGINNING_BYTES, Readers
+from rayrdma.laboratory.simulator.tracing import Readers
 from rayrdma.model.boundary import MAX_MESSAGE_BYTES, UNFIT_ERRORS
 from rayrdma.model.errors import ProtocolError, RayrdmaError, UsageError
 from rayrdma.model.graph import Graph, complete
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import ENCODE, Value
-from rayrdma.model.trace import encode_in_pieces
 from rayrdma.protocols.pbft import PBFT
 
 if TYPE_CHECKING:
@@ -511,7 +511,7 @@ def _run_simulated(
 ) -> None:
     for simulated in simulate(scenario, on_start=on_start, readers=recording.readers):
         if recording.rounds == 0 and _has_user_code(scenario):
-            _check_repeatable(scenario, simulated)
+            simulated = _check_repeatable(scenario, simulated)
         decided = recording.add_simulated(simulated)
         _report_progress(progress, recording)
         if not decided:
@@ -522,33 +522,35 @@ def _has_user_code(scenario: Scenario) -> bool:
     return is_user_code([scenario.protocol, *scenario.byzantine().values()])
 
 
-def _check_repeatable(scenario: Scenario, first: SimulatedRound) -> None:
-    """Repeat the beginning of the first round, which is all of a short one, unless there is no memory for that."""
-    if first.observation._shortage:
-        return
+def _check_repeatable(scenario: Scenario, first: SimulatedRound) -> SimulatedRound:
+    """Repeat the beginning of the first round, which is all of a short one, and return that round.
+
+    If there is no memory for the test, the round counts as cut short, so that it cannot pass untested.
+    """
+    observation = first.observation
     again = partial(_run_beginning, replace(scenario, rounds=1))
-    is_long = first.observation._beginning is not None
-    with suppress(NotEnoughMemory):
-        classes = scenario.byzantine().values()
-        check_repeatable(again, scenario.protocol, scenario.seed, classes, _trace_lines(first), is_long=is_long)
+    classes, is_long = scenario.byzantine().values(), observation._beginning is not None
+    try:
+        check_repeatable(again, scenario.protocol, scenario.seed, classes, _lines_of_beginning(first), is_long=is_long)
+    except NotEnoughMemory as error:
+        shortage = observation._shortage or f"the test of determinism could not repeat the run: {error}"
+        return structs.replace(first, observation=replace(observation, _shortage=shortage), is_over=False)
+    return first
 
 
 def _run_beginning(scenario: Scenario) -> TraceLines:
-    simulated = next(simulate(scenario, readers=Readers(trace=False, choices=False, only_beginning=True)))
-    if simulated.observation._shortage:  # its lines would differ for no fault of the protocol
-        raise NotEnoughMemory(simulated.observation._shortage)
-    return _trace_lines(simulated)
+    readers = Readers(trace=False, choices=False, only_beginning=True)
+    return _lines_of_beginning(next(simulate(scenario, readers=readers)))
 
 
-def _trace_lines(simulated: SimulatedRound) -> TraceLines:
-    """Return the lines of a round's beginning. A piece that follows the first `BEGINNING_BYTES` becomes its digest."""
+def _lines_of_beginning(simulated: SimulatedRound) -> TraceLines:
+    """Return the lines of a round's beginning, or raise NotEnoughMemory if the round was stopped within it."""
     observation = simulated.observation
-    lines: list[bytes] = []
-    size = 0
-    for piece in encode_in_pieces(observation.trace if observation._beginning is None else observation._beginning):
-        size += len(piece)
-        lines += piece.splitlines() if size <= BEGINNING_BYTES else [hashlib.sha256(piece).hexdigest().encode()]
-    return lines
+    if observation._beginning is not None:
+        return trace_lines(observation._beginning)
+    if observation._shortage:
+        raise NotEnoughMemory(observation._shortage)
+    return trace_lines(observation.trace)
 
 
 def _run_live(

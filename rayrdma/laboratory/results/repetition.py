@@ -59,6 +59,7 @@ def check_repeatable(
         is_long: whether the run is too costly to be also repeated in this process if the worker has confirmed it.
     Raises:
         ProtocolError: the lines differ. The message shows where, and names the cause.
+        NotEnoughMemory: a repetition does not fit.
     """
     classes = [protocol, *behaviours]
     if not is_user_code(classes):
@@ -159,7 +160,7 @@ def _call_in_worker(call: Callable[[], T], directory: str, path: list[str]) -> T
 
 
 def _lines_of_copy(copy: bytes) -> TraceLines | None:
-    """Return the lines of a pickled run, or None if this process cannot load it or has no memory for it."""
+    """Return the lines of a pickled run, or None if this process cannot load it."""
     try:
         run = pickle.loads(copy)
     except Exception:
@@ -167,7 +168,7 @@ def _lines_of_copy(copy: bytes) -> TraceLines | None:
     try:
         lines: TraceLines = run()
     except NotEnoughMemory:
-        return None
+        raise
     except RayrdmaError as error:  # the run has succeeded once, so this is a difference like any other
         return [str(error).encode()]
     return lines

@@ -30,7 +30,7 @@ from rayrdma import (
 )
 from rayrdma.clusters.capacity import NotEnoughMemory
 from rayrdma.laboratory import experiment
-from rayrdma.laboratory.results import trace_file
+from rayrdma.laboratory.results import repetition, trace_file
 from rayrdma.laboratory.simulator import budget, tracing
 from rayrdma.laboratory.simulator.engine import simulate
 from rayrdma.laboratory.simulator.kernel import Kernel
@@ -339,3 +339,19 @@ def test_a_run_that_cannot_start_is_refused_early_with_a_size_that_fits(node, mo
         Experiment(Starved, scaling=ScalingConfig(1000)).run()
     assert len(starts) < 25
     assert next(simulate(Experiment(Starved, scaling=ScalingConfig(18)).scenario())).is_over
+
+
+def test_a_run_that_outgrows_its_memory_is_still_repeated(node, monkeypatch):
+    deliveries = counted(monkeypatch, "_delivery")
+    node.taken = lambda: 10**9 * (12_000 < len(deliveries) < 12_020)
+    with pytest.raises(ProtocolError, match="not deterministic"):
+        Experiment(Erratic).run()
+
+
+def test_a_run_that_cannot_be_repeated_has_no_verdict(node, monkeypatch):
+    deliveries = counted(monkeypatch, "_delivery")
+    monkeypatch.setattr(repetition, "_can_start_workers", lambda: False)
+    node.taken = lambda: 10**9 * (len(deliveries) > 2 * PingPong.hits)
+    result = Experiment(PingPong).run()
+    assert (result.verdict, result.cause) == ("unknown", "memory-limit")
+    assert result.reason.startswith("the test of determinism could not repeat the run")

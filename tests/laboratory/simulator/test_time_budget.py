@@ -1,12 +1,18 @@
 """A time budget pays for schedules only, and too few of them are no pass."""
 
 from contextlib import contextmanager
+from hashlib import sha256
 from itertools import count
 from types import SimpleNamespace
 
+import pytest
+
+from rayrdma.laboratory.simulator import determinism
 from rayrdma.laboratory.simulator.explore import case, hunt, search
-from rayrdma.laboratory.simulator.explore.draw import MAX_RUN_EVENTS, Shape, draw
+from rayrdma.laboratory.simulator.explore.draw import MAX_RUN_EVENTS, Shape
 from rayrdma.laboratory.studies.exploration.exploration import explore
+from rayrdma.model.errors import ProtocolError
+from rayrdma.model.trace import Responded
 from rayrdma.protocols import Paxos
 from rayrdma.protocols.pbft import PBFT
 
@@ -71,8 +77,17 @@ def test_a_run_that_may_be_endless_is_reported_when_the_time_runs_out(monkeypatc
     assert 50 < tally.endless[1] < 50 * hunt.ENDLESS_FACTOR
 
 
-def test_only_the_start_of_a_large_trace_is_encoded(monkeypatch):
-    course = draw(Paxos, 0, "swarm").run()
-    whole = course.lines()
-    monkeypatch.setattr(case, "MAX_COMPARED_BYTES", len(whole[0]))
-    assert course.lines() == [*whole[:2], f"the end after {len(course.numbers)} events".encode()]
+def test_all_of_a_large_trace_is_compared_and_each_value_is_encoded_once(monkeypatch):
+    value, hashed = "x" * 100_000, []
+    monkeypatch.setattr(determinism.hashlib, "sha256", lambda text: hashed.append(text) or sha256(text))
+
+    def lines(last):
+        reads = [Responded(0, 0, 0, number, (None, value), 2) for number in range(1000)]
+        return determinism.trace_lines([*reads, Responded(0, 0, 0, 0, (None, last), 2)])
+
+    one = lines(value)
+    assert (len(hashed), len(one)) == (1, 1001)
+    assert max(map(len, one)) < 200
+    assert lines(value[:-1] + "x") == one  # an equal value that is not shared
+    with pytest.raises(ProtocolError, match="event 1001 "):
+        determinism.check_deterministic(Paxos, 0, one, lines(value[:-1] + "y"))

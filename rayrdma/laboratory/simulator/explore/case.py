@@ -28,6 +28,7 @@ from rayrdma.laboratory.faults.misfit import BehaviourFailed, BehaviourMisfit
 from rayrdma.laboratory.faults.plan import Crash, Fault, LostCompletion
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.laboratory.log_harness.replicated_log import ReplicatedLog
+from rayrdma.laboratory.simulator.determinism import trace_lines
 from rayrdma.laboratory.simulator.effects import without_effect
 from rayrdma.laboratory.simulator.engine import Choices, create_kernel, has_pauses
 from rayrdma.laboratory.simulator.process import SimulatedProcess
@@ -39,7 +40,7 @@ from rayrdma.model.consensus import CONSENSUS
 from rayrdma.model.errors import ProtocolError, RayrdmaError, ValueTooLarge
 from rayrdma.model.protocol import Protocol, tolerated_failures
 from rayrdma.model.shared_state import SharesState
-from rayrdma.model.trace import Event, encode_trace
+from rayrdma.model.trace import Event
 
 MAX_CASE_EVENTS = 20_000
 """The default event limit of a run. Far more than a normal run needs, but a protocol may retry forever."""
@@ -50,8 +51,6 @@ MIN_SHORT_RUN_EVENTS = 200
 
 An earlier decision often comes from a fast path, and the events after it still have to exercise the invariants.
 """
-MAX_COMPARED_BYTES = 16 << 20
-"""How much of two traces the determinism check compares. Encoding a long Byzantine history takes gigabytes."""
 PROTOCOL_ERROR_CHECK = "protocol"
 """The check name under which a `ProtocolError` or an oversized value is reported. Either one ends the run."""
 
@@ -263,13 +262,6 @@ class CaseResult:
         return bool(observation.decisions) or not (observation.protocol.decides and must_terminate(observation))
 
     def lines(self) -> list[bytes]:
-        """Return the start of the trace, and the violations, for comparing two runs that should be identical."""
+        """Return the trace and the violations, for comparing two runs that should be identical."""
         trace = self.observation.trace if self.observation is not None else None
-        lines, size = [], 0
-        for event in trace or ():
-            lines.append(encode_trace([event]).rstrip())
-            size += len(lines[-1])
-            if size > MAX_COMPARED_BYTES:
-                lines.append(f"the end after {len(self.numbers)} events".encode())
-                break
-        return [*lines, *(str(violation).encode() for violation in self.wrong)]
+        return [*trace_lines(trace or ()), *(str(violation).encode() for violation in self.wrong)]
