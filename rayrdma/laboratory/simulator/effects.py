@@ -35,18 +35,22 @@ class Activity:
     """
 
     def __init__(self, faults: Sequence[Fault]) -> None:
-        self.crashes: dict[tuple[str, int], int] = {}
+        self.crashes: dict[tuple[str, int | None], int] = {}
         self.pauses: dict[int, list[tuple[float, int]]] = {}
         self.last_position = -1
-        self.quiet_partitions = {fault for fault in faults if isinstance(fault, Partition)}
+        # Not a set, because hashing a partition visits all its parties.
+        self.quiet_partitions = [fault for fault in faults if isinstance(fault, Partition)]
         self._length = 0
-        self._to_come = sum(isinstance(fault, Crash | Pause) for fault in faults)
+        # A count would not do, because a memory that a protocol releases crashes without a plan.
+        self._crashes_to_come = {_party_of(fault) for fault in faults if isinstance(fault, Crash)}
+        self._pauses_to_come = sum(isinstance(fault, Pause) for fault in faults)
         self._last_fault_position = -1
 
     @property
     def needs_events(self) -> bool:
         """Whether later events could still change what `fault_had_effect` returns."""
-        return self._to_come > 0 or self._last_fault_position > self.last_position or bool(self.quiet_partitions)
+        is_fault_ahead = bool(self._crashes_to_come or self._pauses_to_come > 0 or self.quiet_partitions)
+        return is_fault_ahead or self._last_fault_position > self.last_position
 
     def add(self, events: Sequence[Event]) -> None:
         """Take the next events of the trace into account."""
@@ -57,16 +61,22 @@ class Activity:
                 self.last_position = position
             elif type(event) is Crashed:
                 self.crashes.setdefault((event.what, event.number), position)
-                self._to_come, self._last_fault_position = self._to_come - 1, position
+                self._crashes_to_come.discard((event.what, event.number))
+                self._last_fault_position = position
             elif type(event) is Paused:
                 self.pauses.setdefault(event.process, []).append((event.time, position))
-                self._to_come, self._last_fault_position = self._to_come - 1, position
+                self._pauses_to_come -= 1
+                self._last_fault_position = position
         self._length += len(events)
         if self.quiet_partitions:
             times = {event.time for event in events if type(event) not in BACKGROUND_EVENTS}
-            self.quiet_partitions = {
+            self.quiet_partitions = [
                 cut for cut in self.quiet_partitions if not any(cut.at <= time < cut.until for time in times)
-            }
+            ]
+
+
+def _party_of(crash: Crash) -> tuple[str, int | None]:
+    return ("process", crash.process) if crash.memory is None else ("memory", crash.memory)
 
 
 def without_effect(faults: Sequence[Fault], kernel: Kernel, activity: Activity | None = None) -> list[Fault]:
@@ -96,7 +106,7 @@ def fault_had_effect(fault: Fault, kernel: Kernel, activity: Activity, all_finis
             math.ceil(fault.at) <= time <= math.ceil(fault.until) and position < activity.last_position
             for time, position in activity.pauses.get(fault.process, ())
         )
-    party = ("process", fault.process) if fault.memory is None else ("memory", fault.memory)
+    party = _party_of(fault)
     if party not in activity.crashes:  # the crash never happened, or happened in an earlier instance
         return fault.process in kernel.world.dead_processes or fault.memory in kernel.world.dead_memories
     had_finished = fault.process is None or kernel.has_finished(fault.process)

@@ -199,6 +199,23 @@ def test_four_times_the_processes_take_four_times_the_work(system):
     assert lines_run(SYSTEMS[system](320)) < 4.4 * lines_run(SYSTEMS[system](80))
 
 
+def test_a_partition_that_is_ahead_is_not_visited_again_and_again(short_beginning, monkeypatch):
+    hashes = []
+    monkeypatch.setattr(Partition, "__hash__", lambda cut: hashes.append(cut) or 0)  # this visits all its parties
+    assert Experiment(PingPong, faults=[Partition((("p0",), ("p1",)), 10**6, 10**7)]).run().never_struck
+    assert len(hashes) < 5
+
+
+class Releasing(PingPong):
+    async def propose(self, value):
+        self.process.release(0)
+        await super().propose(value)
+
+
+def test_a_released_memory_does_not_hide_a_later_fault(short_beginning):
+    assert not Experiment(Releasing, scaling=ScalingConfig(2, 1), faults=[Pause(0, 200, 210)]).run().never_struck
+
+
 def test_a_sparse_graph_takes_memory_in_proportion_to_its_edges():
     on_ring(Neighbourly, 8).run()
     assert peak_bytes(on_ring(Neighbourly, 800)) < 4.6 * peak_bytes(on_ring(Neighbourly, 200))
