@@ -26,7 +26,7 @@ from rayrdma.model.cached import cached_property
 from .boundary import Boundary
 from .errors import NoSuchRegister, ProtocolError
 from .graph import Graph, reachable_memories
-from .inbox import MAX_SCANNED_ARRIVALS, Arrival, IndexedArrivals
+from .inbox import MAX_SCANNED_ARRIVALS, MAX_SCANNED_RECEIVES, Arrival, IndexedArrivals, IndexedReceives
 from .operations import (
     CHANGE_PERMISSION,
     COMPARE_AND_SWAP,
@@ -111,7 +111,7 @@ class Process(WaitContext):
         # The messages that have not been received, by type, so that a `receive` does not scan those of other types.
         self._inbox: dict[type[Record], deque[Arrival] | IndexedArrivals] = {}
         self._arrivals = 0
-        self._receivers: list[Receive] = []
+        self._receivers: list[Receive] | IndexedReceives = []
         self._elections: list[Leadership] = []
         self._depositions: list[Deposition] = []
         self._leading = Leadership(self)  # reused by `elected` whenever this process is already the leader
@@ -567,17 +567,22 @@ class Process(WaitContext):
     def _deliver(self, sender: int, message: Record, depth: int) -> None:
         """Hand an incoming message to the first waiting `receive` that matches it, or store it in the inbox."""
         receivers = self._receivers
-        position = 0
-        while position < len(receivers):
-            receive = receivers[position]
-            if receive.waiter is None:
-                del receivers[position]
-            elif isinstance(message, receive.types) and (receive.sender is None or receive.sender == sender):
-                del receivers[position]
-                receive.complete((sender, message), depth)
-                return
-            else:
-                position += 1
+        if isinstance(receivers, list):
+            position = 0
+            while position < len(receivers):
+                receive = receivers[position]
+                if receive.waiter is None:
+                    del receivers[position]
+                elif isinstance(message, receive.types) and (receive.sender is None or receive.sender == sender):
+                    del receivers[position]
+                    receive.complete((sender, message), depth)
+                    return
+                elif (position := position + 1) > MAX_SCANNED_RECEIVES:
+                    receivers = self._receivers = IndexedReceives(receivers)
+                    break
+        if isinstance(receivers, IndexedReceives) and (oldest := receivers.take(sender, message)) is not None:
+            oldest.complete((sender, message), depth)
+            return
         if (arrivals := self._inbox.get(type(message))) is None:
             arrivals = self._inbox[type(message)] = deque()
         self._arrivals += 1

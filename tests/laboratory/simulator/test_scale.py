@@ -117,6 +117,27 @@ class RollCall(Protocol):
             assert not process.has_message(Ball)
 
 
+class Gather(Protocol):
+    """Process 0 has a task for each sender, and their messages arrive in the reverse order of those tasks."""
+
+    name, messages = "gather", (Ball, Bag)
+    needs_memories = False
+
+    async def propose(self, value):
+        process = self.process
+
+        async def hear(sender):
+            assert await process.receive(Ball, sender=sender) == (sender, Ball(0))
+
+        process.send(0, Ball(0))
+        if process.id == 0:
+            with process.nursery() as nursery:
+                for sender in reversed(range(process.n)):
+                    nursery.start(hear(sender))
+                await nursery.first(process.n)
+        process.decide("v0")
+
+
 class Chatty(Protocol):
     """It decides at once, and then its messages circle for ever."""
 
@@ -188,6 +209,7 @@ SYSTEMS = {
     "a partition": lambda n: on_ring(Neighbourly, n, [halves(n)]),
     "blocked": lambda n: Experiment(Starved, scaling=ScalingConfig(n)),
     "by sender": lambda n: Experiment(RollCall, scaling=ScalingConfig(n)),
+    "a task for each sender": lambda n: Experiment(Gather, scaling=ScalingConfig(n)),
     "goes on": lambda n: Experiment(Chatty, scaling=ScalingConfig(n), run=RunConfig(max_events=2 * n)),
     "mm-paxos-linear": lambda n: on_ring("mm-paxos-linear", n, [Crash(process=0, at=3)]),
 }
