@@ -9,9 +9,8 @@ from __future__ import annotations
 import contextlib
 import math
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
-from heapq import merge
 from itertools import compress, cycle
 
 import msgspec
@@ -27,8 +26,6 @@ STEPS_PER_HEARTBEAT = 2
 MAX_MISSED_HEARTBEATS = 3
 BLOCKED_S_PER_PROCESS = 5e-5
 """A garbage collection stops a host's heartbeats for a time that grows with its processes, so its timeout does too."""
-
-Sides = tuple[int | None, ...]
 
 _decode_heartbeat = msgspec.msgpack.Decoder(tuple[int, bytes]).decode
 
@@ -51,9 +48,10 @@ class RunningProcesses:
     hosts: Sequence[Sequence[int]]
     flags: Sequence[bytes]
 
-    def __iter__(self) -> Iterator[int]:
-        """Yield them lazily, in ascending order."""
-        return iter(merge(*map(compress, self.hosts, self.flags)))
+    def first_among(self, host: int, positions: Sequence[int]) -> int | None:
+        """Return the first of them at these positions of a host, if there is one."""
+        position = next(compress(positions, map(self.flags[host].__getitem__, positions)), None)
+        return None if position is None else self.hosts[host][position]
 
     @property
     def count(self) -> int:
@@ -154,11 +152,9 @@ class HostDetector(LiveOmega):
         self._views = views
         self._notify = notify
         self._published: object = None
-        # Processes on the same sides of all partitions have the same leader. These are their positions in the host.
-        self._groups: defaultdict[Sides, list[int]] = defaultdict(list)
-        for position, process in enumerate(board.hosts[board.own]):
-            self._groups[network.sides_of(f"p{process}") if network else ()].append(position)
-        self._leaders = dict.fromkeys(self._groups, 0)
+        # Processes on the same sides of all partitions form a group. It has one leader, and one candidate per host.
+        self._groups = [_group_positions(members, network) for members in board.hosts]
+        self._leaders = [0] * len(self._groups[board.own])
 
     def step(self, counts: Mapping[int, int]) -> None:
         super().step(counts)
@@ -175,11 +171,13 @@ class HostDetector(LiveOmega):
     def _update_views(self, now: float, has_resumed: bool) -> None:
         """Give the running processes their leaders. A process keeps its old one while it is paused."""
         members, flags = self.up.hosts[self._process], self.up.flags[self._process]
+        firsts = (self.up.first_among(host, each) for host, groups in enumerate(self._groups) for each in groups)
+        candidates = sorted(first for first in firsts if first is not None)
         changed = []
-        for sides, positions in self._groups.items():
-            leader = self._network.leader(members[positions[0]], self.up, now)
-            if leader != self._leaders[sides] or has_resumed:
-                self._leaders[sides] = leader
+        for group, positions in enumerate(self._groups[self._process]):
+            leader = self._network.leader(members[positions[0]], candidates, now)
+            if leader != self._leaders[group] or has_resumed:
+                self._leaders[group] = leader
                 for process in (members[position] for position in positions if flags[position]):
                     if self._views[process].leader != leader:
                         self._views[process].leader = leader
@@ -200,3 +198,13 @@ class HostDetector(LiveOmega):
         """Return whether the kernel reports that a silent host runs, so that it is only short of CPU time."""
         pid = self._pid(process)
         return pid is not None and is_process_running(pid)
+
+
+def _group_positions(members: Sequence[int], network: LiveNetwork) -> list[Sequence[int]]:
+    """Return the positions among a host's members of each group that no partition divides."""
+    if not network:
+        return [range(len(members))]
+    groups: defaultdict[int | None, list[int]] = defaultdict(list)
+    for position, process in enumerate(members):
+        groups[network.representatives.get(process)].append(position)
+    return [*groups.values()]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
+from functools import cached_property
 
 from .plan import Fault, Partition
 
@@ -19,6 +20,13 @@ class Network:
         self._sides = [
             {party: side for side, parties in enumerate(cut.sides) for party in parties} for cut in self.partitions
         ]
+
+    @cached_property
+    def representatives(self) -> dict[int, int]:
+        """For each process on any side, one that stands for all that are on the same sides of all partitions."""
+        chosen: dict[tuple[int | None, ...], int] = {}
+        ids = {int(party[1:]) for sides in self._sides for party in sides if party[0] == "p"}
+        return {id: chosen.setdefault(self.sides_of(f"p{id}"), id) for id in sorted(ids)}
 
     def __bool__(self) -> bool:
         return bool(self.partitions)
@@ -41,8 +49,8 @@ class Network:
         """Return whether none of these processes can exchange messages with any of those, of which there are some."""
         if not (self.partitions and those):
             return False
-        # One process stands for all that are on the same sides.
-        ones, others = ({self.sides_of(f"p{id}"): f"p{id}" for id in group}.values() for group in (these, those))
+        # A process on no side has no representative. "pNone" is on no side either, and so stands for it.
+        ones, others = ([f"p{id}" for id in {*map(self.representatives.get, group)}] for group in (these, those))
         return not any(self.hears(one, other, now) and self.hears(other, one, now) for one in ones for other in others)
 
     def extra_latency(self, one: str, other: str, now: float) -> float:

@@ -74,14 +74,15 @@ class SimulatedOmega:
                 self._set_leader(number, number if leader is None else leader)
 
     def _form_groups(self) -> None:
-        numbers: dict[tuple[int | None, ...], int] = {}
+        numbers: dict[int | None, int] = {}
+        representatives = self.network.representatives if self.network else {}
         for process in self._processes:
-            sides = self.network.sides_of(f"p{process.id}") if self.network else ()
-            if sides not in numbers:
-                numbers[sides] = len(self._groups)
+            representative = representatives.get(process.id)
+            if representative not in numbers:
+                numbers[representative] = len(self._groups)
                 self._groups.append(deque())
-            self._groups[numbers[sides]].append(process)
-            self._group_of.append(numbers[sides])
+            self._groups[numbers[representative]].append(process)
+            self._group_of.append(numbers[representative])
 
     def _leader_of(self, group: deque[SimulatedProcess], up: Sequence[int]) -> int | None:
         """Return the first of the processes ``up`` that a group can receive from, or None if there is none."""

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from rayrdma import Crash, make_topology
+from rayrdma import Crash, Partition, make_topology
 from rayrdma.actors.laboratory.host import connections
 from rayrdma.actors.laboratory.host.agenda import Agenda
 from rayrdma.actors.laboratory.host.channel import HostChannel, Parcel
@@ -18,6 +18,7 @@ from rayrdma.actors.laboratory.host.hosted_process import HostedProcess
 from rayrdma.actors.laboratory.open_files import reserve_files
 from rayrdma.actors.laboratory.reports import Known
 from rayrdma.actors.process.live_process import MAX_POLL_INTERVAL_S
+from rayrdma.laboratory.faults.network import Network
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.outcomes import NAK
 from rayrdma.transports.links import HIGH_WATER_MARK, Outbox
@@ -68,6 +69,24 @@ def test_a_status_names_only_what_has_changed_and_visits_no_process(monkeypatch)
             host.end_round(1)
     assert (first.new_crashes, len(first.new_finishes)) == ([7], 48)
     assert (second.new_crashes, second.new_finishes, second.crashed, second.unfinished) == ([], [], 1, 1)
+
+
+def test_omega_and_the_coordinator_ask_about_a_partitions_sides_and_not_its_processes(monkeypatch):
+    async def idle(process):
+        return 0
+
+    cut = Partition(tuple(tuple(f"p{id}" for id in side) for side in (range(25), range(25, 50))), 0, 99)
+    with hosts_of(scenario_of(idle, 50, faults=[cut], elects=True), range(50)) as (host,):
+        host._detector.stop()
+        host._detector.thread.join()
+        network = host._detector._network = Mock(wraps=host._network)
+        host._detector._update_views(1.0, has_resumed=True)
+        assert [view.leader for view in host._views.values()] == [0] * 25 + [25] * 25
+        assert [call.args[1] for call in network.leader.call_args_list] == [[0, 25]] * 2
+    network = Network([cut])
+    assert network.separates(range(25), range(25, 50), 1)
+    monkeypatch.setattr(network, "sides_of", Mock(side_effect=AssertionError))
+    assert not network.separates(range(25), range(25, 51), 1)  # p50 is on no side
 
 
 def test_a_full_link_is_offered_nothing_until_it_has_space(tmp_path):
