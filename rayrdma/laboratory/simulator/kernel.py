@@ -122,7 +122,7 @@ class Kernel(Engine):
         self._watches: Watches | None = None  # None until a process first waits for a change
         self._copies = Copies()  # the trace and the memories keep the originals, which no process ever holds
         self._delay, self._response_delay = schedule.delay, schedule.answer
-        self._fixed_delay = 1 if type(schedule) is Constant else 0  # saves a call for each message
+        self._fixed_delay = 1 if type(schedule) is Constant else 0  # saves a call for each leg
         self._sized: Record | None = None  # the last message that was sent, because a broadcast is encoded once
         self._size = 0
         # Bind these methods once, for speed: nearly all events use one of them.
@@ -378,7 +378,7 @@ class Kernel(Engine):
             self._step_locally(process, operation)
         else:
             self.sequence += 1
-            delay = self._delay(process.id, operation.memory, self.now - self.start_time)
+            delay = self._fixed_delay or self._delay(process.id, operation.memory, self.now - self.start_time)
             self.push(((self.now + delay - head_start) << 2 | EFFECT, self.sequence, self._on_effect, operation))
         if process.crash_triggers:
             self._faults.count(process, OPERATION_NAMES[operation.kind], "operation")
@@ -524,11 +524,12 @@ class Kernel(Engine):
         return response
 
     def _respond(self, operation: Operation, response: Any) -> None:
-        process, memory = operation.process.id, operation.memory
         if self._faults.at_memories and not self._faults.response_arrives(operation):
             return
         self.sequence += 1
-        delay = self._response_delay(process, memory, self.now - self.start_time)
+        delay = self._fixed_delay or self._response_delay(
+            operation.process.id, operation.memory, self.now - self.start_time
+        )
         self.push(((self.now + delay) << 2 | DELIVERY, self.sequence, self._on_response, (operation, response)))
 
     def _response(self, answered: tuple[Operation, Any]) -> None:
