@@ -40,12 +40,14 @@ class MemoryBudget:
 
     Attributes:
         used, limit: the bytes that the run had taken and could take, at the last measurement.
+        is_growing_fast: whether it took more than `NEGLIGIBLE_BYTES` between the last two measurements.
     """
 
     def __init__(self) -> None:
         self._resident_at_start = _resident_bytes()
         self._measure_at = self._limit_at = monotonic() + MEASURE_INTERVAL_S
         self.used, self.limit = 0, sys.maxsize
+        self.is_growing_fast = False
 
     def is_spent(self) -> bool:
         """Return whether the run has outgrown the budget. This is cheap enough to ask every few events."""
@@ -86,7 +88,8 @@ class MemoryBudget:
         if (now := monotonic()) < self._measure_at:
             return False
         self._measure_at = now + MEASURE_INTERVAL_S
-        self.used = _resident_bytes() - self._resident_at_start
+        earlier, self.used = self.used, _resident_bytes() - self._resident_at_start
+        self.is_growing_fast = self.used - earlier > NEGLIGIBLE_BYTES
         is_near_limit = self.limit == sys.maxsize or 2 * self.used > self.limit
         if self.used > NEGLIGIBLE_BYTES and (is_near_limit or now > self._limit_at):
             self._limit_at = now + LIMIT_INTERVAL_S

@@ -26,7 +26,7 @@ from rayrdma.model.errors import UsageError
 
 from .budget import MemoryBudget, rare_collections
 from .effects import without_effect
-from .kernel import Kernel
+from .kernel import BATCH_EVENTS, Kernel
 from .run import observe, round_is_over
 from .schedule import Adversary, Constant, Jitter, OmegaOutput, PartitionedSchedule, Recorded, Recorder, Schedule
 from .stepper import ReplayChoices, ScriptedOmega, Stepper
@@ -183,7 +183,7 @@ class _Round:
         keeper = TraceKeeper(kernel, self._readers, scenario.faults)
         on_start()
         with self._discarding(kernel), kernel.shared_state.guard(), Watchdog(), closing(kernel):
-            choices = self._handle_events(kernel, partial(self._may_continue, keeper))
+            choices = self._handle_events(kernel, partial(self._may_continue, kernel, keeper))
             keeper.finish()
             observation = replace(observe(kernel), _beginning=keeper.beginning, _shortage=self._shortage)
             missing = without_effect(missing, kernel, keeper.activity)
@@ -219,9 +219,11 @@ class _Round:
         omega = list(recorder.leaderships()), recorder.stabilises, recorder.detection
         return Choices(recorder.delays, *omega, events=limit, holds_starts=kernel.holds_starts)
 
-    def _may_continue(self, keeper: TraceKeeper) -> bool:
-        keeper.collect()
+    def _may_continue(self, kernel: Kernel, keeper: TraceKeeper) -> bool:
+        if kernel.events % BATCH_EVENTS == 0:  # the beginning must end at the same event in every repetition
+            keeper.collect()
         if self._budget.is_spent():
             self._shortage = self._budget.describe()
             return False
+        kernel.asks_after_each_event = self._budget.is_growing_fast  # a whole batch could then exhaust the memory
         return not (self._readers.only_beginning and keeper.beginning is not None)

@@ -82,6 +82,7 @@ class Kernel(Engine):
     Attributes:
         holds_starts: whether a pause also holds back the first step and a restart. In replay files up to 0.5.0, the
             first step precedes the pause, and the restart is skipped.
+        asks_after_each_event: whether `run` asks its caller more often than after each batch.
     """
 
     __slots__ = (
@@ -91,6 +92,7 @@ class Kernel(Engine):
     )  # fmt: skip
 
     holds_starts = True
+    asks_after_each_event = False
 
     def __init__(
         self,
@@ -192,9 +194,11 @@ class Kernel(Engine):
                     stop_at = min(stop_at, 2 * events + MIN_EVENTS_AFTER_FINISH)
                     if events >= stop_at or not self._has_events_in_flight():
                         break
-            if may_continue is not None and events % BATCH_EVENTS == 0 and not may_continue():
+            is_asking = events % BATCH_EVENTS == 0 or self.asks_after_each_event
+            if is_asking and may_continue is not None and not may_continue():
                 break
-            self.events += self._handle_events(min(batch, event_limit - events))
+            count = 1 if self.asks_after_each_event else batch - events % batch
+            self.events += self._handle_events(min(count, event_limit - events))
         self.world.time = self.now
 
     def _handle_events(self, count: int) -> int:

@@ -70,7 +70,8 @@ class TraceKeeper:
 
     def finish(self) -> None:
         """Collect the last events. The kernel is left with either its whole trace or none."""
-        self.collect()
+        if self.beginning is not None:  # it must not end here, because a repetition need not stop at the same event
+            self.collect()
         if self.beginning is not None and not self._readers.trace:
             self._kernel.trace = None
         else:

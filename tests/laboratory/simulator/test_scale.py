@@ -371,6 +371,12 @@ def test_a_run_that_outgrows_its_memory_is_unknown_and_replays(node, tmp_path, m
     assert replay(Path(result.folder, "replay.json")).costs == result.costs
 
 
+def test_a_run_with_large_steps_is_stopped_before_it_exhausts_the_memory(node, monkeypatch):
+    deliveries = counted(monkeypatch, "_delivery")
+    node.taken = lambda: len(deliveries) * 4 * 10**7
+    assert (Experiment(PingPong).run().cause, len(deliveries)) == ("memory-limit", 19)
+
+
 def test_a_run_that_cannot_start_is_refused_early_with_a_size_that_fits(node, monkeypatch):
     starts = counted(monkeypatch, "_start")
     node.taken = lambda: len(starts) * 10**7
