@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 import ray
-from ray.exceptions import GetTimeoutError, RayActorError
+from ray.exceptions import GetTimeoutError, RayActorError, RayTaskError
 
 from rayrdma.actors.laboratory.footprint import RamWatch
 from rayrdma.actors.laboratory.injector import FaultInjector
@@ -93,7 +93,13 @@ class CoordinatorHost:
         is_unreachable = self._node_monitor.is_unreachable
         monitor = RoundMonitor(self._scenario, instance, self._participants, self._network, timetable, is_unreachable)
         self._round = monitor
-        reports = monitor.run()
+        try:
+            reports = monitor.run()
+        except RayTaskError:
+            # Under ``ulimit``, an allocation can fail between two measurements, which is no fault of the protocol.
+            if not self._ram_watch.has_ended_run():
+                raise
+            reports = []
         # The guard of an actor sees only the processes of that actor.
         if name := shared_file([use for report in monitor.reported.values() for use in report.file_uses]):
             raise SharesState.of(self._scenario.protocol, name)

@@ -5,9 +5,8 @@ As in the simulator, a run may take `RUN_SHARE` of what is available on each nod
 
 from __future__ import annotations
 
-import math
 import threading
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from statistics import median_low
 from typing import Any
@@ -35,6 +34,7 @@ ADVICE_MARGIN = 2
 MAX_SAMPLED_MEMORIES = 100
 MIN_INTERVAL_S, INTERVAL_S_PER_FREE_BYTE = 0.05, 1 / 16e9
 """The time between two measurements is too short for a run to allocate more than a small part of what is free."""
+MEASURE_TIMEOUT_S = 5.0
 NEGLIGIBLE_BYTES = 64 << 20
 """A run that has grown by less is never ended, because that would free next to nothing."""
 
@@ -93,33 +93,45 @@ class RamWatch:
         self.shortage = ""
         self._participants = participants
         self._nodes = nodes
+        self._own_node = this_node_id()
+        self._at_start: dict[str, int] = {}  # the least that the actors of each node have used
         self._closed = threading.Event()
 
     def start(self) -> None:
         """Start a thread for each node. Call this after the set-up."""
         for node in self._nodes:
-            threading.Thread(target=self._watch, args=(node, node == this_node_id()), name="ram", daemon=True).start()
+            threading.Thread(target=self._watch, args=(node,), name="ram", daemon=True).start()
 
-    def _watch(self, node: str, is_local: bool) -> None:
-        measure: Callable[[str], Usage | None] = self._measure_here if is_local else self._measure_there
-        at_start, interval_s = math.inf, 0.0
-        while not self._closed.wait(interval_s):
-            interval_s = MIN_INTERVAL_S
-            if (usage := measure(node)) is not None:
-                at_start = min(at_start, usage.used)
-                grown = usage.used - at_start
-                if grown > max(NEGLIGIBLE_BYTES, RUN_SHARE * (grown + usage.free)):
-                    return self._end_run(node, usage)
-                interval_s = max(interval_s, usage.free * INTERVAL_S_PER_FREE_BYTE)
+    def has_ended_run(self) -> bool:
+        """Measure all nodes now, and return whether the run has outgrown one."""
+        for node in self._nodes:
+            self._check(node)
+        return bool(self.shortage)
+
+    def _watch(self, node: str) -> None:
+        while not (self.shortage or self._closed.wait(self._check(node))):
+            pass
+
+    def _check(self, node: str) -> float:
+        """End the run if it has outgrown a node. Return the seconds until the next check is due."""
+        usage = self._measure_here(node) if node == self._own_node else self._measure_there(node)
+        if usage is None or self.shortage:
+            return MIN_INTERVAL_S
+        self._at_start[node] = min(self._at_start.get(node, usage.used), usage.used)
+        grown = usage.used - self._at_start[node]
+        if grown > max(NEGLIGIBLE_BYTES, RUN_SHARE * (grown + usage.free)):
+            self._end_run(node, usage)
+        return max(MIN_INTERVAL_S, usage.free * INTERVAL_S_PER_FREE_BYTE)
 
     def _measure_here(self, node: str) -> Usage:
         return measure_usage([party.pid for party in self._participants.on_node(node)])
 
     def _measure_there(self, node: str) -> Usage | None:
         if parties := self._participants.on_node(node):
-            with suppress(RayError):  # that actor has just died
+            with suppress(RayError):  # that actor has just died, or its node does not answer
                 # The last one is a memory actor if there is any, and those run no protocol code.
-                usage: Usage = ray.get(parties[-1].actor.measure_usage.remote([party.pid for party in parties]))
+                call = parties[-1].actor.measure_usage.remote([party.pid for party in parties])
+                usage: Usage = ray.get(call, timeout=MEASURE_TIMEOUT_S)
                 return usage
         return None
 

@@ -14,6 +14,7 @@ import ray
 
 from rayrdma.actors.laboratory.devices import why_no_device
 from rayrdma.clusters.capacity import bytes_available, private_bytes
+from rayrdma.laboratory.simulator.budget import bytes_below_ulimit
 
 OBJECTS_PER_PARTY = 10
 USABLE_SHARE = 0.95
@@ -29,11 +30,14 @@ class Usage(NamedTuple):
 
 def measure_usage(pids: Iterable[int]) -> Usage:
     """Return the usage of these processes on this node."""
-    used = 0
+    sizes = {}
     for pid in pids:
         with suppress(OSError):  # it has just died
-            used += private_bytes(pid)
-    return Usage(used, bytes_available(USABLE_SHARE))
+            sizes[pid] = private_bytes(pid)
+    used = sum(sizes.values())
+    # If all grow in proportion, this is what they can take together before the first one reaches its ``ulimit``.
+    below_ulimits = (max(0, bytes_below_ulimit(pid)) * used // size for pid, size in sizes.items() if size)
+    return Usage(used, min([bytes_available(USABLE_SHARE), *below_ulimits]))
 
 
 def host_identity() -> str:

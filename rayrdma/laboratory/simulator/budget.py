@@ -106,11 +106,16 @@ def _resident_bytes() -> int:
 
 def _free_bytes() -> int:
     """Return the bytes that this process can still allocate, also under ``ulimit -v`` and ``ulimit -d``."""
-    free = bytes_available()
+    return min(bytes_available(), bytes_below_ulimit())
+
+
+def bytes_below_ulimit(pid: int | str = "self") -> int:
+    """Return how much a process that has the limits of this one can still grow. Those apply to each process alone."""
+    free = sys.maxsize
     for kind, field in (resource.RLIMIT_AS, 0), (resource.RLIMIT_DATA, 5):
         if (cap := resource.getrlimit(kind)[0]) != resource.RLIM_INFINITY:
             with suppress(OSError):
-                pages = int(Path("/proc/self/statm").read_text(encoding="ascii").split()[field])
+                pages = int(Path(f"/proc/{pid}/statm").read_text(encoding="ascii").split()[field])
                 free = min(free, cap - pages * resource.getpagesize())
     return free
 

@@ -1,7 +1,10 @@
 """A live run that cannot fit is refused with a size that would, and one that outgrows its node has no verdict."""
 
+import os
 import re
+import resource
 import time
+from pathlib import Path
 
 import pytest
 import ray
@@ -22,6 +25,13 @@ class Hoard(Protocol):
             self.hoard = b"x" * 200_000_000
             time.sleep(30)  # it does not yield
         self.process.decide("v0")
+
+
+class Exhausted(Hoard):
+    async def propose(self, value):
+        if self.process.id == 1:
+            self.hoard = b"x" * 200_000_000
+            raise MemoryError
 
 
 def require_ram(n, *free_mb, per_actor=None):
@@ -47,9 +57,17 @@ def test_each_node_must_hold_its_own_share(monkeypatch):
         require_ram(10_000, 9000, 200)
 
 
+def test_a_ulimit_caps_what_is_free(monkeypatch):
+    size = int(Path("/proc/self/statm").read_text().split()[0]) * resource.getpagesize()
+    caps = {resource.RLIMIT_AS: size + 10**8}
+    monkeypatch.setattr(resource, "getrlimit", lambda kind: (caps.get(kind, resource.RLIM_INFINITY),) * 2)
+    assert participant_actor.measure_usage([os.getpid()]).free < 2 * 10**8
+
+
 @pytest.mark.live
 @pytest.mark.slow
-def test_a_run_that_outgrows_its_node_has_no_verdict(on_ray, monkeypatch):
+@pytest.mark.parametrize("protocol", [Hoard, Exhausted])
+def test_a_run_that_outgrows_its_node_has_no_verdict(protocol, on_ray, monkeypatch):
     def leave_little_free(host):
         participant_actor.bytes_available = lambda share: 20 << 20
 
@@ -58,6 +76,6 @@ def test_a_run_that_outgrows_its_node_has_no_verdict(on_ray, monkeypatch):
         yield coordinator.run_round(1)
 
     monkeypatch.setattr(Coordinator, "rounds", rounds)
-    result = Experiment(Hoard, run=RunConfig("ray")).run()
+    result = Experiment(protocol, run=RunConfig("ray")).run()
     assert (result.verdict, result.cause, result.losses) == ("unknown", "memory-limit", [])
     assert re.fullmatch(r"the run's actors had taken .* on node0, and left only 20.0 MiB free; use .*", result.reason)
