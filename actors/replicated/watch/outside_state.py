@@ -40,7 +40,7 @@ from types import (
 from typing import Any, NamedTuple
 
 from rayrdma.actors.replicated.watch.known import OUTPUT_PACKAGES, Known, Origin, builtin_name
-from rayrdma.actors.replicated.watch.summaries import inherits, is_tensor, summarizer
+from rayrdma.actors.replicated.watch.summaries import containers_in, inherits, is_tensor, summarizer
 from rayrdma.model.containers import Containers, items_of
 from rayrdma.model.memos import slots_of
 
@@ -356,22 +356,23 @@ class Contents:
                 if self._is_compared:
                     (parts.checksums if cost else parts.signs).append(_Summary(read, read()))
                 self.size += cost
-        elif issubclass(kind, partial):
+            return containers_in(part) if cost and self._is_compared else []
+        if issubclass(kind, partial):
             return [part.func, *part.args, *part.keywords.values()]
-        elif issubclass(kind, _BOUND_METHODS):
+        if issubclass(kind, _BOUND_METHODS):
             return [part.__self__]
-        elif kind.__module__ == "_csv":  # it holds a file's method
+        if kind.__module__ == "_csv":  # it holds a file's method
             return get_referents(part)
-        elif kind is Members:
+        if kind is Members:
             return self._add_namespace(part.owner, object, parts)
-        elif _is_holder(kind) or not self._is_known(kind):
+        if _is_holder(kind) or not self._is_known(kind):
             if inherits(kind, "sortedcontainers.sortedlist") and part and not part._index:
                 part._build_index()  # otherwise a lookup by position would
             slots = [Place(part, each.__name__, "", Origin.USER) for each in _slots_of(kind)]
             return self._add_places(slots, parts) + self._add_namespace(_dict_of(part), kind, parts)
-        elif names := _held_attributes(kind):
+        if names := _held_attributes(kind):
             return self._add_places([Place(part, name, "", Origin.USER) for name in names], parts)
-        elif str(kind.__module__).partition(".")[0] not in ("rayrdma", *OUTPUT_PACKAGES):
+        if str(kind.__module__).partition(".")[0] not in ("rayrdma", *OUTPUT_PACKAGES):
             self.opaque.append(part)
         return []
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from array import array
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from ctypes import string_at
 from decimal import Context
@@ -37,6 +37,13 @@ def summarizer(part: Any) -> tuple[Callable[[], object], int] | None:
             with suppress(Exception):  # it is another class of that module, or a closed image
                 return partial(_summary_or_none, summarize, part), 1 + count_items(part)
     return None if (read := _quick_summarizer(part)) is None else (read, 0)
+
+
+def containers_in(part: Any) -> list[Any]:
+    """Return the lists, dicts and sets in the cells of a table or an array, whose summary has only their addresses."""
+    arrays = _columns_of(part) if inherits(type(part), "pandas.core.generic") else [part]
+    cells = (each.flat for each in arrays if inherits(type(each), "numpy") and getattr(each, "dtype", None) == "O")
+    return [cell for column in cells for cell in column if issubclass(type(cell), list | dict | set)]
 
 
 def fingerprint(part: Any) -> object:
@@ -103,10 +110,14 @@ def _table_summary(table: Any) -> list[object]:
     """Summarize a DataFrame or a Series by column, because reading one may fill caches and merge its blocks."""
     # An id differs before ``==`` could reach its object, which is there to keep that id from being reused.
     summary: list[object] = [(id(axis), axis, [*axis.names]) for axis in table.axes]
-    for column in table._iter_column_arrays() if table.ndim == 2 else [table._values]:
+    for column in _columns_of(table):
         for each in [getattr(column, name) for name in _COLUMN_BUFFERS if hasattr(column, name)] or [column]:
             summary.append(_checksum(each) if hasattr(each, "__array_interface__") else (id(each), each))
     return summary
+
+
+def _columns_of(table: Any) -> Iterable[Any]:
+    return [*table._iter_column_arrays()] if table.ndim == 2 else [table._values]
 
 
 def _summary_or_none(summarize: Callable[[Any], object], part: Any) -> object:

@@ -5,6 +5,7 @@ import sys
 from xml.dom import minidom
 from xml.etree import ElementTree
 
+import pandas
 import pytest
 from PIL import Image, ImageDraw
 from scipy import interpolate, sparse
@@ -57,6 +58,11 @@ KINDS = {
         lambda size: Image.new("L", (size, size)),
         lambda: ImageDraw.Draw(VALUE.copy()).point((0, 0), 9),
         [lambda: VALUE.putpixel((0, 0), 9), lambda: ImageDraw.Draw(VALUE).point((0, 0), 9)],
+    ),
+    "cells": (
+        lambda size: pandas.DataFrame({"tags": [[] for _ in range(size)], "count": 0}),
+        lambda: (len(VALUE.at[0, "tags"]), VALUE["count"].sum()),
+        [lambda: VALUE.at[0, "tags"].append(1), lambda: VALUE["tags"].iloc[2].append(1)],
     ),
     "matrix": (unsorted_matrix, lambda: VALUE.max(), [lambda: VALUE.setdiag([9])]),
     "model": (
