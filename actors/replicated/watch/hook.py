@@ -365,6 +365,8 @@ class ProfileHook:
         if contents is None or is_new:
             contents = Contents(value, variable.place.origin, verdicts.known, variable.is_compared)
             verdicts.contents[key] = contents
+        if contents.has_iterator and not variable.is_certain:
+            return contents  # each call that names it is refused, so none can have left it in the instance
         if type(value) is CACHED and (variable.is_compared or variable.place.origin is Origin.USER):
             self._follow_cache(contents)
         if variable.is_compared:

@@ -225,6 +225,7 @@ class Contents:
         unseen: the name of something unknown in it that code could use without an event for the hook; else empty.
         users, libraries: the parts that the user owns, and those inside a library's variables or objects.
         opaque, tensors: the parts whose `summaries.fingerprint` may show a change that nothing else does.
+        has_iterator: whether the user's parts include an iterator whose position cannot be read.
         size: the number of items and attributes.
         depth: after how many lookups only immutable values remain; infinite unless all parts are plain containers.
     """
@@ -236,7 +237,7 @@ class Contents:
 
     def record(self) -> None:
         """Record the value as it is now."""
-        self.unseen, self.size, self.depth = "", 0, 0.0
+        self.unseen, self.has_iterator, self.size, self.depth = "", False, 0, 0.0
         self.users, self.libraries = _Parts(), _Parts()
         self.opaque: list[Any] = []
         self.tensors: list[Any] = []
@@ -355,6 +356,7 @@ class Contents:
             if read is not object or type(self.value) is not Members:
                 if self._is_compared:
                     (parts.checksums if cost else parts.signs).append(_Summary(read, read()))
+                self.has_iterator |= read is object and parts is self.users
                 self.size += cost
             return containers_in(part) if cost and self._is_compared else []
         if issubclass(kind, partial):

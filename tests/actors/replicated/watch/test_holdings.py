@@ -170,6 +170,25 @@ def test_so_is_one_of_a_class_attribute_or_a_default(method, label):
     assert not shop.cart.rows[1]["tags"]
 
 
+NUMBERS = (number for number in range(100))
+
+
+class Tickets:
+    def __init__(self):
+        self.tickets = []
+
+    def draw(self):
+        self.tickets.append(next(NUMBERS))
+
+    def add(self):
+        self.tickets.append(1)
+
+
+def test_a_global_generator_refuses_only_the_method_that_names_it():
+    assert not verdict(Tickets(), "add")
+    assert verdict(Tickets(), "draw").startswith("the global NUMBERS")
+
+
 class Orders:
     def __init__(self):
         self.orders = {}
