@@ -14,12 +14,15 @@ from typing import Any, NamedTuple
 
 from rayrdma.actors.replicated.watch.known import Known, Origin
 from rayrdma.actors.replicated.watch.outside_state import ATOMS, CACHED, MISSING, Place, is_cache, is_plain_value
-from rayrdma.actors.replicated.watch.uses import ITEM, KEY, RESULT, RETURNED, Path, Statement, Uses, uses_of
+from rayrdma.actors.replicated.watch.uses import ITEM, KEY, NEW, RESULT, RETURNED, Path, Statement, Uses, uses_of
 from rayrdma.model.containers import items_of
 
 _SHALLOW_COPIERS = frozenset({"dict", "list", "set", "tuple", "sorted", "copy", "min", "max", "choice", "sample"})
 _DEEP_COPIERS = frozenset({"deepcopy", "dumps", "str", "repr", "int", "float", "bool", "sum", "any", "all"})
 _CONTAINERS = dict, list, tuple
+_NEW_CONTAINERS = {NEW, *((name + RESULT,) for name in ("dict", "list", "set", "sorted"))}
+_ANY = "*"
+"""In a place, stands for any attribute or item."""
 
 
 class Held(NamedTuple):
@@ -54,9 +57,9 @@ class Holders:
     def used_by(self, uses: Uses) -> Iterator[tuple[Held, bool]]:
         """Yield what a method may reach through ``self``, and whether it changes that or only passes it on."""
         for place, held in self._in_actor:
-            if any(path[: len(place)] == place for path in uses.targets):
-                yield held, True
-            elif any(path[: len(place)] == place[: len(path)] for path in uses.passed_on):
+            if changed := {path for path in uses.targets if len(path) >= len(place) and _overlap(path, place)}:
+                yield held, not changed <= uses.counters
+            elif any(_overlap(path, place) for path in uses.passed_on) or _holder_of(place) in uses.targets:
                 yield held, False
 
     def _holdings(self, function: FunctionType) -> Holdings:
@@ -103,7 +106,21 @@ class Holders:
                     elif place[0] in given:
                         add(uses.origins(given[place[0]] + place[1:]), own | sources if own != held else own)
         for place in statement.places:
-            add([place] if len(place) == 1 else {place, *uses.origins(place)}, sources)
+            inside = self._inside(statement.stored.get(place, set()), uses, namespace)
+            add([place] if len(place) == 1 else {each + inside for each in (place, *uses.origins(place))}, sources)
+
+    def _inside(self, values: set[Path], uses: Uses, namespace: dict[str, Any]) -> Path:
+        """Return the step from a stored value to what it holds, if that value is new. Changing it changes no global."""
+        origins = {origin for value in values for origin in uses.origins(value)}
+        if origins and origins <= _NEW_CONTAINERS:
+            return (ITEM,)
+        return (_ANY,) if origins and all(self._is_new_object(each, namespace) for each in origins) else ()
+
+    def _is_new_object(self, value: Path, namespace: dict[str, Any]) -> bool:
+        # A library's object may be a view, like a ChainMap, whose change is one of what it holds.
+        cls = namespace.get(value[-1].removesuffix(RESULT)) if value[-1].endswith(RESULT) else None
+        is_users = _is(cls, type) and self._known.origin(cls.__module__) is Origin.USER
+        return is_users or value == ("copy" + RESULT,)
 
     def _sources_of(self, value: Path, uses: Uses, namespace: dict[str, Any], found: Holdings) -> set[Held | str]:
         sources: set[Held | str] = set()
@@ -115,7 +132,7 @@ class Holders:
                 held = self._class_attribute_on(path[1:], self._cls) if path[0] == "self" else None
             sources.update([held] if held else ())
             plain = tuple(ITEM if each.startswith(KEY) else each for each in uses.receiver_of(path))
-            sources.update(*(each for place, each in found.items() if place[: len(plain)] == plain[: len(place)]))
+            sources.update(*(each for place, each in found.items() if _overlap(plain, place)))
         return sources
 
     def _global_on(self, path: Path, namespace: dict[str, Any]) -> Held | None:
@@ -181,9 +198,19 @@ class Holders:
                 yield function
 
 
+def _holder_of(place: Path) -> Path | None:
+    """Return the new object that has a place, if there is one. A store into it may run its ``__setitem__``."""
+    return place[: place.index(_ANY)] if _ANY in place else None
+
+
 def _is(value: Any, kind: Any) -> bool:
     """Like ``isinstance``, which would make a lazy proxy load its object."""
     return issubclass(type(value), kind)
+
+
+def _overlap(path: Path, place: Path) -> bool:
+    """Return whether a path leads to a place, into it, or to something that holds it."""
+    return all(expected in (step, _ANY) for step, expected in zip(path, place, strict=False))
 
 
 def _named(function: Path, namespace: dict[str, Any]) -> Any:

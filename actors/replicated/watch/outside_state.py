@@ -6,7 +6,8 @@ only has a summary, such as an array, is refused but not undone.
 These changes are not found:
 
 * Those through a reference that has reached the instance in a way that `holdings` does not follow, such as a callback.
-  Finding all of those would compare every table in every call.
+  Finding all of those would compare every table in every call. For that reason, ``self.row += 1`` is also taken for
+  a counter, even if that is a row of a large array.
 * Those inside a known library's containers, such as ``sys.path``, which code extends just before an import, and those
   that its functions make in its objects, unless `summaries` or `_HELD_ATTRIBUTES` covers them, or the function's name
   says that it stores. Nothing tells such a change from a cache. The same goes for an Enum's members.

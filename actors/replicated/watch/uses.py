@@ -26,7 +26,8 @@ KEY = "["
 RESULT = "()"
 """Follows the name of a function, with whose result a path begins."""
 RETURNED: Path = ("<returned>",)
-_NEW: Path = ("<new>",)
+NEW: Path = ("<new>",)
+"""A constant, a literal or the result of an operator."""
 _UNKNOWN: Path = ("<unknown>",)
 _COMPUTED = "<computed>"
 """Precedes the path of a value of which ``getattr`` has returned an unknown attribute."""
@@ -63,12 +64,14 @@ class Statement:
 
     Attributes:
         places: where it stores something.
+        stored: for some of those places, the values that it puts there.
         values: what it passes on or stores, once for each time.
         calls: each function, with its arguments.
         inner_code: that of its comprehensions and lambdas.
     """
 
     places: set[Path] = field(default_factory=set)
+    stored: dict[Path, set[Path]] = field(default_factory=dict)
     values: list[Path] = field(default_factory=list)
     calls: list[tuple[Path, list[Path]]] = field(default_factory=list)
     inner_code: list[CodeType] = field(default_factory=list)
@@ -80,6 +83,7 @@ class Uses:
     Attributes:
         returned: the paths of its results, other than its parameters.
         statements: for `holdings`.
+        counters: the `targets` that it only changes as in ``x += 1``, so that they are almost certainly numbers.
         may_view_tensor: whether it takes ``data`` or ``numpy`` of something other than ``self``.
     """
 
@@ -88,6 +92,7 @@ class Uses:
         self._stack: list[Path] = []
         self._sources: dict[str, set[Path]] = defaultdict(set)  # what is assigned to each local variable
         self._targets: set[Path] = set()
+        self.counters: set[Path] = set()
         self._called: set[Path] = set()
         self.returned: set[Path] = set()
         self.may_view_tensor = False
@@ -96,7 +101,7 @@ class Uses:
         self.statements = [Statement()]
         self._keys: dict[int, tuple[Path, str]] = {}  # by the id of a path, the constant key of its last lookup
         for previous, step in pairwise([steps[0], *steps]):
-            self._key = previous.argval if previous.opname == "LOAD_CONST" and not step.is_jump_target else None
+            self._key = previous.argval if previous.opname in _CONSTANTS and not step.is_jump_target else None
             if previous.opname.startswith(_STATEMENT_ENDS) and _line_of(previous) != _line_of(step):
                 self.statements.append(Statement())
             if step.opname == "RETURN_VALUE":
@@ -112,6 +117,8 @@ class Uses:
         # A method with a computed name may be one that changes its object.
         self._targets |= {each[1:] for path in self._called for each in self.origins(path) if each[0] == _COMPUTED}
         self._targets = {each for path in self._targets for each in self.origins(path)}
+        self.counters = {each for path in self.counters for each in self.origins(path)} - self._targets
+        self._targets |= self.counters
         self._released = {each for path in self._released for each in self.origins(path)}
         self.returned = {each for path in self.returned for each in self.origins(path) if self.is_outside(each)}
         self._kept = {each for to, value in self._kept for each in product(self.origins(to), self.origins(value))}
@@ -135,7 +142,7 @@ class Uses:
 
     def _behind(self, paths: set[Path]) -> set[Path]:
         """Return what some paths lead to through the values that this function keeps."""
-        aliases = [(place, value) for place, value in self._kept if value not in (_NEW, _UNKNOWN)]
+        aliases = [(place, value) for place, value in self._kept if value not in (NEW, _UNKNOWN)]
         return {value + path[len(place) :] for place, value in aliases for path in paths if path[: len(place)] == place}
 
     def is_outside(self, path: Path) -> bool:
@@ -173,7 +180,7 @@ class Uses:
         if any(not properties.isdisjoint(path[1:2]) for path in self._targets):
             return True
         first = self._code.co_varnames[: min(1, self._code.co_argcount)]
-        own = {_NEW, first} if self._code.co_name in ("__init__", "__post_init__") else {_NEW}
+        own = {NEW, first} if self._code.co_name in ("__init__", "__post_init__") else {NEW}
         return any(path not in own and not (is_actors_method and path[:1] == first) for path in self._targets)
 
     def _pop(self) -> Path:
@@ -181,6 +188,10 @@ class Uses:
 
     def _release(self, count: int) -> None:
         self._pass_on([self._pop() for _ in range(count)])
+
+    def _keep(self, place: Path, value: Path) -> None:
+        self._kept.add((place, value))
+        self.statements[-1].stored.setdefault(place, set()).add(value)
 
     def _pass_on(self, paths: list[Path]) -> None:
         self._released.update(paths)
@@ -193,7 +204,7 @@ class Uses:
         if name in _CONSTANTS and type(step.argval) is not slice:
             self.statements[-1].inner_code += [step.argval] * (type(step.argval) is CodeType)
             # ``getattr(value, "name")`` computes no name.
-            stack.append((*_NEW, step.argval) if type(step.argval) is str and _is_getattr(stack[-3:-1]) else _NEW)
+            stack.append((*NEW, step.argval) if type(step.argval) is str and _is_getattr(stack[-3:-1]) else NEW)
         elif name == "PUSH_NULL":
             stack.append(_NULL)
         elif name in ("LOAD_GLOBAL", "LOAD_DEREF", "LOAD_ATTR", "LOAD_METHOD"):
@@ -232,13 +243,14 @@ class Uses:
             self._targets.add(target := self._pop())
             if name.startswith("STORE_"):
                 value = self._pop()
-                self._kept.add((place := (*target, step.argval if name == "STORE_ATTR" else ITEM), value))
+                self._keep(place := (*target, step.argval if name == "STORE_ATTR" else ITEM), value)
                 self.statements[-1].places.add(place)
                 self._pass_on([value])
         elif name == "BINARY_OP" and step.argrepr.endswith("="):  # ``+=`` changes a list or an array in place
             self._release(1)
-            self._targets.add(target := self._pop())
-            self._stack.append(target)
+            is_counter = type(self._key) is int and step.argrepr in ("+=", "-=")
+            (self.counters if is_counter else self._targets).add(self._pop())
+            self._stack.append(NEW)  # it only goes back to where it came from, so it creates no alias
         else:
             return False
         return True
@@ -247,7 +259,7 @@ class Uses:
         name = step.opname
         if name == "BINARY_SUBSCR" or (name == "BINARY_OP" and step.argrepr == "[]"):
             key, container = self._pop(), self._pop()
-            if key != _NEW:  # it may be a slice, whose items are the container's own
+            if key != NEW:  # it may be a slice, whose items are the container's own
                 self._released.add((*container, ITEM))
             self._stack.append(item := (*container, ITEM))
             if type(self._key) is str:
@@ -258,10 +270,12 @@ class Uses:
             self._call(step.argval + (name == "CALL_KW"))
         elif name in _RESULTS_OF_READS:
             del self._stack[_effect(step) - 1 :]
-            self._stack.append(_NEW)
+            self._stack.append(NEW)
         elif name in ("BINARY_OP", "BUILD_LIST", "BUILD_SET", "BUILD_MAP", "BUILD_CONST_KEY_MAP", "BUILD_TUPLE"):
             self._release(1 - _effect(step))
-            self._stack.append(_NEW)
+            self._stack.append(NEW)
+        elif name in ("DICT_UPDATE", "LIST_EXTEND", "SET_UPDATE"):  # as in ``{**row}``
+            self._release(1)
         elif name == "POP_TOP" or name.startswith("POP_JUMP"):
             self._pop()
             self._release(len(self._stack) * (name != "POP_TOP"))
@@ -277,17 +291,17 @@ class Uses:
         # The `_NULL` beside an imported module takes that module's place in the path of its function.
         named = (*pair[1], *function[1:]) if function[:1] == _NULL else function
         self.statements[-1].calls.append((named, [*arguments]))
-        is_named = function[:-1] in ((), ("self",)) and function != _UNKNOWN
+        is_named = (function[:-1] in ((), ("self",)) and function != _UNKNOWN) or function[-1] == "copy"
         result = (function[-1] + RESULT,) if is_named else _UNKNOWN
         if function[1:] and _IN_PLACE.fullmatch(function[-1]):
             self._targets.add(function[:-1])
         if arguments and function[1:] and function[-1] in _KEEPING_METHODS:
-            self._kept.add(((*function[:-1], ITEM), arguments[-1]))
+            self._keep((*function[:-1], ITEM), arguments[-1])
         if arguments and function[-1] in CHANGING_FUNCTIONS:
             self.statements[-1].places.add(arguments[0])
         if function == ("len",):
-            arguments, result = [], _NEW
-        elif function == ("getattr",) and arguments[1:] and arguments[1][:1] == _NEW and arguments[1][1:]:
+            arguments, result = [], NEW
+        elif function == ("getattr",) and arguments[1:] and arguments[1][:1] == NEW and arguments[1][1:]:
             self._released.add((*arguments.pop(0), arguments[0][1]))  # the result, which may also be the default
         elif function == ("getattr",) and arguments:
             result = (_COMPUTED, *arguments[0])

@@ -6,8 +6,10 @@ import logging
 import sys
 import types
 
+import numpy as np
 import pytest
 
+from rayrdma.actors.replicated.watch.changes import Changes
 from rayrdma.actors.replicated.watch.hook import ProfileHook
 from rayrdma.actors.replicated.watch.outside_state import Contents
 from rayrdma.replication.state_machine.execution import Execution
@@ -16,6 +18,7 @@ pytestmark = pytest.mark.versions
 ROWS = {}
 DEFAULTS = {"status": "new"}
 SETTINGS = types.SimpleNamespace(limit=3, names=[*range(1000)])
+VECTORS = np.ones((1000, 100))
 logger = logging.getLogger(__name__)
 
 
@@ -99,6 +102,15 @@ def by_loop(self):
 
 def by_literal(self):
     self.cart.rows = {1: {"tags": ROWS[1]["tags"]}}
+
+
+def by_unpacking(self):
+    self.cart.rows = {**ROWS}
+
+
+def by_union(self):
+    self.cart.rows = {}
+    self.cart.rows |= ROWS
 
 
 def by_fallback(self, rows=None):
@@ -210,3 +222,33 @@ def test_an_update_compares_no_global_of_which_its_records_only_have_copies(monk
     (orders := Orders()).create()
     monkeypatch.setattr(Contents, "has_same_items", lambda _: pytest.fail("a table was compared"))
     assert not verdict(orders, "update")
+
+
+class Totals:
+    def __init__(self):
+        self.total, self.rows, self.cart = 0, {}, None
+
+    def add_number(self):
+        self.total += VECTORS[1, 0]
+
+    def copy_row(self):
+        self.rows[1] = dict(ROWS[1])
+        self.rows[2] = ROWS[1].copy()
+        self.rows[3] = {**ROWS[1], "count": 0}
+
+    def wrap_row(self):
+        self.cart = Cart(ROWS[1])
+
+    def update(self, amount=2):
+        self.total += amount
+        self.rows[1]["price"] = 2
+        self.rows[1]["price"] += 1
+        self.cart.is_paid = True
+
+
+def test_nor_does_a_change_of_a_new_value_that_was_built_from_a_large_global(monkeypatch):
+    fill(1000, monkeypatch)
+    totals = Totals()
+    monkeypatch.setattr(Changes, "_compare", lambda *_, **__: pytest.fail("a table was compared"))
+    for method in "add_number", "copy_row", "wrap_row", "update":
+        assert not verdict(totals, method)
