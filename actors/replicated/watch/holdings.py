@@ -46,29 +46,37 @@ class Holders:
     def __init__(self, cls: type) -> None:
         self._cls, self._known = cls, Known(cls)
         self.places: dict[tuple[int, str], Place] = {}
+        self._by_class: dict[type, set[Held]] = {}
         self._by_code: dict[CodeType, Holdings] = {}
-        self._in_actor: list[tuple[Path, Held]] = []
         # An actor starts from a copy of what its constructor keeps.
         members = (each for base in cls.__mro__ for name, each in vars(base).items() if name != "__init__")
-        for method in self._users_functions(members):
-            for place, sources in self._holdings(method).items():
-                self._in_actor += [(place, each) for each in sources if place[0] == "self" and isinstance(each, Held)]
+        methods = [*self._users_functions(members)]
+        self._in_actor = {each for method in methods for each in _in_self(self._holdings(method))}
+        # What one method has stored, another may move, as in ``self.orders[key] = self.cart``.
+        self._moved: set[tuple[Path, Held]] = set()
+        for method in methods if self._in_actor else ():
+            found = {**self._holdings(method)}
+            for place, held in self._in_actor:
+                found[place] = found.get(place, set()) | {held}
+            self._add_function(method, found)
+            self._moved |= _in_self(found) - self._in_actor
 
     def used_by(self, uses: Uses) -> Iterator[tuple[Held, bool]]:
         """Yield what a method may reach through ``self``, and whether it changes that or only passes it on."""
         for place, held in self._in_actor:
-            if changed := {path for path in uses.targets if len(path) >= len(place) and _overlap(path, place)}:
+            if changed := _changes_at(place, uses):
                 yield held, not changed <= uses.counters
             elif any(_overlap(path, place) for path in uses.passed_on) or _holder_of(place) in uses.targets:
                 yield held, False
+        # Most such values are only a record's numbers, which do not justify comparing a large table.
+        yield from ((held, False) for place, held in self._moved if _changes_at(place, uses) - uses.counters)
 
     def _holdings(self, function: FunctionType) -> Holdings:
-        code, namespace = function.__code__, function.__globals__
+        code = function.__code__
         if code in self._by_code:
             return self._by_code[code]
         found: Holdings = {}
         self._by_code[code] = found  # a recursive call gets what has been found so far
-        uses = uses_of(code)
         defaults = zip(
             reversed(code.co_varnames[: code.co_argcount]), reversed(function.__defaults__ or ()), strict=False
         )
@@ -76,10 +84,14 @@ class Holders:
             place = Place({name: value}, name, f"the default of {name} in {code.co_qualname}", Origin.USER)
             if value is not None and (held := self._held(place, [])) is not None:
                 found[name,] = {held}
+        self._add_function(function, found)
+        return found
+
+    def _add_function(self, function: FunctionType, found: Holdings) -> None:
+        uses = uses_of(function.__code__)
         for _ in range(2):  # in a loop, a value may be assigned to a local variable after its use
             for statement in uses.statements:
-                self._add_statement(statement, uses, namespace, found)
-        return found
+                self._add_statement(statement, uses, function.__globals__, found)
 
     def _add_statement(self, statement: Statement, uses: Uses, namespace: dict[str, Any], found: Holdings) -> None:
         def add(places: Iterable[Path], sources: set[Held | str]) -> None:
@@ -94,6 +106,10 @@ class Holders:
             for value in (value for each in inner.statements for value in _values_of(each, namespace)):
                 sources |= {each for each in self._sources_of(value, inner, namespace, {}) if isinstance(each, Held)}
         for function, arguments in statement.calls:
+            if _is(cls := _named(function, namespace), type):
+                if cls not in self._by_class:  # otherwise each statement would get a `Place` of its own for a default
+                    self._by_class[cls] = {*self._held_by_defaults(cls)}
+                sources |= self._by_class[cls]
             for callee in self._callees(function, namespace):
                 names = callee.__code__.co_varnames
                 is_new = callee.__name__ == "__init__" and function[-1] != "__init__"
@@ -108,6 +124,21 @@ class Holders:
         for place in statement.places:
             inside = self._inside(statement.stored.get(place, set()), uses, namespace)
             add([place] if len(place) == 1 else {each + inside for each in (place, *uses.origins(place))}, sources)
+
+    def _held_by_defaults(self, cls: Any) -> Iterator[Held]:
+        """Yield what the default factories of a dataclass or a pydantic model may put in a new instance."""
+        for attribute in ("__dataclass_fields__", "__pydantic_fields__") if _is(cls, type) else ():
+            for name, field in getattr_static(cls, attribute, {}).items():
+                factory = field.default_factory
+                yield from self._held_by_defaults(factory)
+                if type(factory) is BuiltinFunctionType and _is(factory.__self__, _CONTAINERS):  # as ``DEFAULTS.copy``
+                    place = Place({name: factory.__self__}, name, f"the default of {cls.__name__}.{name}", Origin.USER)
+                    yield from filter(None, [self._held(place, [ITEM])])
+                is_class = _is(factory, type)
+                for function in self._users_functions([getattr_static(factory, "__init__") if is_class else factory]):
+                    for path, sources in [*self._holdings(function).items()]:
+                        if path == RETURNED or (is_class and path[0] == "self"):
+                            yield from (each for each in sources if isinstance(each, Held))
 
     def _inside(self, values: set[Path], uses: Uses, namespace: dict[str, Any]) -> Path:
         """Return the step from a stored value to what it holds, if that value is new. Changing it changes no global."""
@@ -206,6 +237,15 @@ def _holder_of(place: Path) -> Path | None:
 def _is(value: Any, kind: Any) -> bool:
     """Like ``isinstance``, which would make a lazy proxy load its object."""
     return issubclass(type(value), kind)
+
+
+def _in_self(found: Holdings) -> set[tuple[Path, Held]]:
+    return {(place, each) for place in found if place[0] == "self" for each in found[place] if isinstance(each, Held)}
+
+
+def _changes_at(place: Path, uses: Uses) -> set[Path]:
+    """Return the paths through which a function changes the value in a place, or a part of it."""
+    return {path for path in uses.targets if len(path) >= len(place) and _overlap(path, place)}
 
 
 def _overlap(path: Path, place: Path) -> bool:

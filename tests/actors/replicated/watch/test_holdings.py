@@ -7,6 +7,7 @@ import sys
 import types
 
 import numpy as np
+import pydantic
 import pytest
 
 from rayrdma.actors.replicated.watch.changes import Changes
@@ -39,6 +40,18 @@ class Cart:
 class DefaultCart(Cart):
     def __init__(self):
         self.rows = ROWS
+
+
+@dataclasses.dataclass
+class FilledCart(Cart):
+    rows: object = dataclasses.field(default_factory=lambda: dict(ROWS))
+
+
+class ModelCart(pydantic.BaseModel):
+    rows: object = pydantic.Field(default_factory=lambda: ROWS)
+
+    def tag(self):
+        self.rows[1]["tags"].append(1)
 
 
 def new_cart():
@@ -75,6 +88,14 @@ def by_default(self):
 
 def by_factory(self):
     self.cart = new_cart()
+
+
+def by_default_factory(self):
+    self.cart = FilledCart()
+
+
+def by_model(self):
+    self.cart = ModelCart()
 
 
 def by_attribute(self):
@@ -168,9 +189,35 @@ class DefaultStock(Shop):
         self.cart = Tagged()
 
 
+@dataclasses.dataclass
+class CopiedCart:
+    rows: object = dataclasses.field(default_factory=Stocked.STOCK.copy)
+
+
+class CopiedStock(Shop):
+    def by_copy(self):
+        self.cart = CopiedCart()
+
+
+class MovedStock(Shop):
+    def by_draft(self):
+        self.draft = Cart(Stocked.STOCK)
+
+    def confirm(self):
+        self.cart = self.draft
+
+
+def test_so_is_one_through_an_alias_that_another_method_has_moved():
+    (shop := MovedStock()).by_draft()
+    shop.confirm()
+    assert verdict(shop, "tag").startswith("Stocked.STOCK")
+    assert not shop.cart.rows[1]["tags"]
+
+
 @pytest.mark.parametrize(
     ("method", "label"),
     [
+        (CopiedStock.by_copy, "the default of CopiedCart.rows"),
         (Stocked.by_self, "Stocked.STOCK"),
         (NamedStock.by_class, "Stocked.STOCK"),
         (DefaultStock.by_default, "the default"),
