@@ -11,6 +11,7 @@ import pytest
 
 import rayrdma
 from rayrdma.actors.replicated.replica import clock as simulated
+from rayrdma.replication.consensus.snapshots import Snapshots
 from rayrdma.testing import SimulatedCluster
 
 pytestmark = pytest.mark.world
@@ -240,3 +241,16 @@ def test_the_small_members_of_a_pool_are_compared_together():
         cluster._world.kernel.kill(leader_of(cluster)[0])
         members[0].get()
         assert cluster.now - began < 0.2
+
+
+def test_the_successor_of_a_leader_with_one_follower_does_not_stop_calls_to_copy_a_large_state(monkeypatch):
+    with SimulatedCluster(storage=False) as cluster:
+        actor = with_undigested_call(cluster, draws=False, padding=8 << 20, replicas=2)
+        for _ in range(600):
+            actor.add(ballast=bytes(20_000))
+        cluster.kill_leader(actor)
+        take, copies = Snapshots.take, []
+        monkeypatch.setattr(Snapshots, "take", lambda *args: copies.append(args[1]) or take(*args))
+        for _ in range(600):
+            actor.add()
+        assert not copies

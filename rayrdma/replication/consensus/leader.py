@@ -37,7 +37,7 @@ from rayrdma.replication.consensus.reads import PendingReads
 from rayrdma.replication.consensus.requests import RequestQueue, ResultCallback
 from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused
 from rayrdma.replication.consensus.state import ReplicaState
-from rayrdma.replication.consensus.succession import wait_for_other_snapshot
+from rayrdma.replication.consensus.succession import take_over_at_once, wait_for_other_snapshot
 
 FIRST_TERM_NUMBER = 1
 """The number of process 0's first term, which is the only term that starts without a takeover."""
@@ -576,6 +576,7 @@ class Leader:
         if snapshots.is_taker and state.is_large() and state.add_to_snapshot():
             return
         if state.sessions.leaves_snapshots_to_leader():  # E9
+            await take_over_at_once(state)
             return
         await self.process.sleep(FOLLOWER_SNAPSHOT_WAIT_MS)
         while self.needs_snapshot and not state.add_to_snapshot():

@@ -69,6 +69,12 @@ async def wait_for_other_snapshot(state: ReplicaState, is_leader: bool) -> bool:
     return has_come()
 
 
+async def take_over_at_once(state: ReplicaState) -> None:
+    """Try to spare a leader the copy of a large state, if no other replica will extend the newest snapshot."""
+    if state.is_large() and state.sessions.copies_in_background and not (state.may_bridge or state.snapshots.is_taker):
+        await take_over(state, max(MIN_TAKEOVER_WAIT_MS, state.sessions.size / COPY_BYTES_PER_MS))
+
+
 async def take_over(state: ReplicaState, timeout_ms: float) -> bool:
     """Try to rewrite the newest snapshot as this replica's next one, and return whether that has succeeded."""
     process, snapshots = state.process, state.snapshots
