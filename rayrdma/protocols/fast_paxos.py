@@ -97,7 +97,7 @@ class FastPaxos(Protocol):
         self.voted_round = 0
         self.voted_value: Value = None
         self.highest_seen = FAST_ROUND
-        self.votes: dict[int, dict[int, Value]] = {}  # round -> acceptor -> what it voted for
+        self.votes: dict[int, dict[bytes, set[int]]] = {}  # round -> encoded value -> who voted for it
         self.collision: Event[None] = process.event()
 
     async def propose(self, value: Value) -> None:
@@ -132,8 +132,9 @@ class FastPaxos(Protocol):
         while True:
             sender, vote = await process.receive(Voted)
             votes = self.votes.setdefault(vote.ballot, {})
-            votes[sender] = vote.value
-            if tally(votes, vote.value) >= self.quorum_of(vote.ballot):
+            voters = votes.setdefault(ENCODE(vote.value), set())
+            voters.add(sender)
+            if len(voters) >= self.quorum_of(vote.ballot):
                 return decide_and_tell(process, vote.value)
             if vote.ballot == FAST_ROUND and not self.fast_round_may_decide():
                 self.collision.set(None)
@@ -144,9 +145,9 @@ class FastPaxos(Protocol):
 
     def fast_round_may_decide(self) -> bool:
         """Return whether any value can still reach a fast quorum."""
-        votes = self.votes[FAST_ROUND]
-        unheard = self.process.n - len(votes)
-        return any(tally(votes, value) + unheard >= self.quorum_of(FAST_ROUND) for value in votes.values())
+        counts = [*map(len, self.votes[FAST_ROUND].values())]
+        unheard = self.process.n - sum(counts)
+        return max(counts) + unheard >= self.quorum_of(FAST_ROUND)
 
     async def coordinate(self, value: Value) -> None:
         """Wait for the fast round to fail, then run classic rounds whenever Omega elects this process."""
