@@ -7,6 +7,7 @@ other. A memory outlives its owner: after p crashes, its neighbours continue to 
 from __future__ import annotations
 
 import dataclasses
+import operator
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
@@ -35,15 +36,30 @@ class Graph:
     names: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
-        n, sets = self.n, [set(members) for members in self.neighbours]
         for process, members in enumerate(self.neighbours):
-            if process in sets[process]:
+            if process in members:
                 raise UsageError(f"process {process} cannot be its own neighbour in {self.name}")
-            if sorted(sets[process]) != list(members):
+            if not all(map(operator.lt, members, members[1:])):
                 raise UsageError(f"the neighbours of process {process} in {self.name} are not in ascending order")
-            for other in members:
-                if not 0 <= other < n or process not in sets[other]:
-                    raise UsageError(f"{self.name} joins process {process} to {other}, but not {other} to {process}")
+        if not self._is_symmetric():
+            process, other = next(
+                (process, other)
+                for process, members in enumerate(self.neighbours)
+                for other in members
+                if not 0 <= other < self.n or process not in self.neighbours[other]
+            )
+            raise UsageError(f"{self.name} joins process {process} to {other}, but not {other} to {process}")
+
+    def _is_symmetric(self) -> bool:
+        """Return whether each edge has its reverse. A set for each process would take ten times the graph's memory."""
+        # The lists ascend, so each process in turn must be the next entry in the lists of all its neighbours.
+        cursors = [iter(members) for members in self.neighbours]
+        for process, members in enumerate(self.neighbours):
+            if members and not 0 <= members[0] <= members[-1] < len(cursors):
+                return False
+            if [*map(next, map(cursors.__getitem__, members))] != [process] * len(members):
+                return False
+        return True
 
     @property
     def n(self) -> int:
@@ -79,7 +95,8 @@ class Graph:
 
 def complete(n: int) -> Graph:
     """Return the complete graph on ``n`` processes ("RDMA Full"): every process may access every memory."""
-    return Graph(tuple(tuple(q for q in range(n) if q != p) for p in range(n)), "complete", n - 1)
+    ids = tuple(range(n))  # all rows share one object for each id
+    return Graph(tuple(ids[:p] + ids[p + 1 :] for p in ids), "complete", n - 1)
 
 
 def graph_from_edges(n: int, edges: Iterable[tuple[int, int]]) -> Graph:
