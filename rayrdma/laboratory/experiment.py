@@ -34,14 +34,14 @@ from rayrdma.laboratory.results.repetition import check_repeatable, in_new_proce
 from rayrdma.laboratory.results.replay import NotReproduced, Replay, explain_changed_log, load_replay
 from rayrdma.laboratory.results.result import Result
 from rayrdma.laboratory.results.trace_file import TraceFile
-from rayrdma.laboratory.simulator.budget import rare_collections
+from rayrdma.laboratory.simulator.budget import rare_collections, require_pairs_fit
 from rayrdma.laboratory.simulator.determinism import DEPENDS_ON_HASHES, TraceLines, trace_lines
 from rayrdma.laboratory.simulator.engine import SimulatedRound, simulate
 from rayrdma.laboratory.simulator.tracing import Readers
 from rayrdma.model.boundary import MAX_MESSAGE_BYTES, UNFIT_ERRORS
 from rayrdma.model.errors import ProtocolError, RayrdmaError, UsageError
 from rayrdma.model.graph import Graph, complete
-from rayrdma.model.protocol import Protocol
+from rayrdma.model.protocol import Protocol, regions_of
 from rayrdma.model.regions import ENCODE, Value
 from rayrdma.protocols.pbft import PBFT
 
@@ -54,6 +54,10 @@ Activity = Callable[[str, int, int], object]
 """A callback for what a run on Ray is doing, how many parts of that are done, and how many there are."""
 MAX_COMPLETE_PROCESSES = 5000
 """The limit for the default graph, in which all processes are neighbours."""
+SAMPLED_PROCESSES = 250
+"""The regions of a larger run are first declared for this many processes, to predict their size."""
+BYTES_PER_NEIGHBOUR, BYTES_PER_PERMITTED_PROCESS = 8, 80
+"""The RAM of an entry in a graph, and in a set of a permission."""
 MAX_REPLAY_HASH_SEEDS = 3
 """A run is checked with the first hash seed. The others only show whether a replay that differs depends on the seed."""
 _RESILIENCE: WeakKeyDictionary[Topology, dict[float, int]] = WeakKeyDictionary()
@@ -195,6 +199,8 @@ class Experiment:
         memories = self.scaling.memories
         if memories is None:
             memories = n if protocol.needs_graph else 3 * protocol.sets if protocol.needs_memories else 0
+        if memories and len(inputs) > 2 * SAMPLED_PROCESSES:
+            _check_permissions_fit(protocol, len(inputs))
         graph = None
         if protocol.needs_graph:
             graph = _complete_graph(n) if topology is None else _graph(protocol, topology, self.config.timeout)
@@ -398,12 +404,30 @@ def _check_view_change_fits(protocol: type[Protocol], inputs: Sequence[Value]) -
         )
 
 
+def _check_permissions_fit(protocol: type[Protocol], n: int) -> None:
+    """Raise NotEnoughMemory if each process has a region that names all others, and those would not fit."""
+    try:
+        half, whole = (_count_permitted(protocol, size) for size in (SAMPLED_PROCESSES // 2, SAMPLED_PROCESSES))
+    except RayrdmaError:  # the protocol need not support these sizes
+        return
+    if whole > 3 * half:  # twice the processes double a linear count, and quadruple a quadratic one
+        require_pairs_fit(n, BYTES_PER_PERMITTED_PROCESS * whole / SAMPLED_PROCESSES**2, "the regions' permissions")
+
+
+def _count_permitted(protocol: type[Protocol], n: int) -> int:
+    """Return the number of entries in the sets of a protocol's permissions. A shared set counts once."""
+    permissions = [region.permission for region in regions_of(protocol, n)]
+    sets = (members for each in permissions for members in (each.read, each.write, each.readers, each.writers))
+    return sum({id(members): len(members) for members in sets}.values())
+
+
 def _complete_graph(n: int) -> Graph:
     if n > MAX_COMPLETE_PROCESSES:
         raise UsageError(
             f"without a topology all {n:,} processes are neighbours, and the limit for that is "
             f"{MAX_COMPLETE_PROCESSES:,}; select a sparse graph, as in --topology random-regular --degree 8"
         )
+    require_pairs_fit(n, BYTES_PER_NEIGHBOUR, "the complete graph")
     return complete(n)
 
 

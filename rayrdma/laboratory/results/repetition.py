@@ -17,7 +17,7 @@ from functools import partial
 from typing import Any, TypeVar
 from weakref import WeakSet
 
-from rayrdma.clusters.capacity import NotEnoughMemory
+from rayrdma.clusters.capacity import NotEnoughMemory, require_bytes
 from rayrdma.clusters.isolation import WorkerCrashed, call_isolated
 from rayrdma.laboratory.faults.behaviour import Behaviour
 from rayrdma.laboratory.faults.byzantine import resolve_behaviour
@@ -32,6 +32,8 @@ Classes = Collection[type[Protocol] | type[Behaviour]]
 
 HASH_SEEDS = range(8)
 """The seeds that are tried once a run has differed. A set of two strings has the same order in all, one time in 128."""
+WORKER_BYTES = 128 * 2**20
+"""What a worker takes before the budget of its run applies: an interpreter, its imports and a negligible run."""
 
 _UNCOPYABLE: WeakSet[type[Protocol]] = WeakSet()
 """The protocols that no worker runs as this process does, for a reason other than the hash seed."""
@@ -68,6 +70,8 @@ def check_repeatable(
         with _silenced():
             lines = run()
     copy = _pickle(run, classes) if _can_start_workers() and protocol not in _UNCOPYABLE else None
+    if copy is not None:
+        require_bytes(WORKER_BYTES, "a second Python process")
     is_confirmed = copy is not None and _confirms(copy, lines)
     # Only a second run in the same process shows the state that the first one has left behind.
     if not (is_confirmed and is_long):

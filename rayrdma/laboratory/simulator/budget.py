@@ -7,6 +7,7 @@ its own. A run therefore measures how much its Python process has grown, and com
 from __future__ import annotations
 
 import gc
+import math
 import resource
 import sys
 from collections.abc import Iterator
@@ -23,6 +24,8 @@ LIMIT_INTERVAL_S = 0.25
 """The time between two readings of the free memory, which take a dozen files, while a run is far from its limit."""
 NEGLIGIBLE_BYTES = 16 * 2**20
 """A run that has grown by less is never stopped, because that would free nothing."""
+BATCH_BYTES = 640 * 2**20
+"""What a batch of events can take without warning, if each of them broadcasts to 100,000 processes."""
 SAMPLE_BYTES = 2**30
 """The cost of the first processes predicts that of the others once they have taken this much, or a quarter of the
 budget. A smaller sample could consist of a few servers that cost more than their clients."""
@@ -40,14 +43,14 @@ class MemoryBudget:
 
     Attributes:
         used, limit: the bytes that the run had taken and could take, at the last measurement.
-        is_growing_fast: whether it took more than `NEGLIGIBLE_BYTES` between the last two measurements.
+        is_at_risk: whether a batch of events could exhaust the memory, because little is free or the run grows fast.
     """
 
     def __init__(self) -> None:
         self._resident_at_start = _resident_bytes()
         self._measure_at = self._limit_at = monotonic() + MEASURE_INTERVAL_S
         self.used, self.limit = 0, sys.maxsize
-        self.is_growing_fast = False
+        self.is_at_risk = False
 
     def is_spent(self) -> bool:
         """Return whether the run has outgrown the budget. This is cheap enough to ask every few events."""
@@ -77,24 +80,37 @@ class MemoryBudget:
             yield done
 
     def _describe_refusal(self, n: int, needed: int) -> str:
-        fitting = max(1, self.limit // (GROWTH_AFTER_START * needed // n + MIN_BYTES_PER_PROCESS))
-        rounded = int(float(f"{fitting:.2g}"))
-        return (
-            f"starting {n:,} processes would take about {format_byte_count(needed)}, but the run may take only "
-            f"{format_byte_count(self.limit)}; use about {rounded:,} processes (--processes {rounded})"
-        )
+        fitting = self.limit // (GROWTH_AFTER_START * needed // n + MIN_BYTES_PER_PROCESS)
+        return _describe_refusal(f"starting {n:,} processes", needed, self.limit, fitting)
 
     def _measure_if_due(self) -> bool:
         if (now := monotonic()) < self._measure_at:
             return False
         self._measure_at = now + MEASURE_INTERVAL_S
         earlier, self.used = self.used, _resident_bytes() - self._resident_at_start
-        self.is_growing_fast = self.used - earlier > NEGLIGIBLE_BYTES
         is_near_limit = self.limit == sys.maxsize or 2 * self.used > self.limit
         if self.used > NEGLIGIBLE_BYTES and (is_near_limit or now > self._limit_at):
             self._limit_at = now + LIMIT_INTERVAL_S
             self.limit = int(RUN_SHARE * (self.used + _free_bytes()))
+        free = self.limit / RUN_SHARE - self.used
+        self.is_at_risk = free < BATCH_BYTES or self.used - earlier > NEGLIGIBLE_BYTES
         return True
+
+
+def require_pairs_fit(n: int, bytes_per_pair: float, what: str) -> None:
+    """Raise NotEnoughMemory, with a size that fits, if something that grows with n squared would outgrow a budget."""
+    needed, limit = int(n * n * bytes_per_pair), int(RUN_SHARE * _free_bytes())
+    if needed > max(limit, NEGLIGIBLE_BYTES):
+        fitting = math.sqrt(max(0, limit) / (GROWTH_AFTER_START * bytes_per_pair))
+        raise NotEnoughMemory(_describe_refusal(f"{what} of {n:,} processes", needed, limit, fitting))
+
+
+def _describe_refusal(what: str, needed: int, limit: int, fitting: float) -> str:
+    rounded = max(1, int(float(f"{int(fitting):.2g}")))
+    return (
+        f"{what} would take about {format_byte_count(needed)}, but the run may take only "
+        f"{format_byte_count(limit)}; use about {rounded:,} processes (--processes {rounded})"
+    )
 
 
 def _resident_bytes() -> int:

@@ -225,5 +225,5 @@ class _Round:
         if self._budget.is_spent():
             self._shortage = self._budget.describe()
             return False
-        kernel.asks_after_each_event = self._budget.is_growing_fast  # a whole batch could then exhaust the memory
+        kernel.asks_after_each_event = self._budget.is_at_risk
         return not (self._readers.only_beginning and keeper.beginning is not None)

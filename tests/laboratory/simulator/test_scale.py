@@ -28,6 +28,7 @@ from rayrdma import (
     make_topology,
     replay,
 )
+from rayrdma.clusters import capacity
 from rayrdma.clusters.capacity import NotEnoughMemory
 from rayrdma.laboratory import experiment
 from rayrdma.laboratory.results import repetition, trace_file
@@ -36,7 +37,8 @@ from rayrdma.laboratory.simulator.engine import simulate
 from rayrdma.laboratory.simulator.kernel import Kernel
 from rayrdma.laboratory.simulator.keys import identity
 from rayrdma.model.errors import ProtocolError
-from rayrdma.model.permissions import everyone
+from rayrdma.model.graph import complete
+from rayrdma.model.permissions import everyone, exclusive_writer
 from rayrdma.model.trace import Sent
 
 
@@ -365,7 +367,7 @@ def test_a_run_that_outgrows_its_memory_is_unknown_and_replays(node, tmp_path, m
     deliveries = counted(monkeypatch, "_delivery")
     node.taken = lambda: len(deliveries) * 10**7
     result = Experiment(PingPong, run=RunConfig(storage=tmp_path)).run()
-    assert (result.verdict, result.cause, len(deliveries)) == ("unknown", "memory-limit", 79)
+    assert (result.verdict, result.cause, len(deliveries)) == ("unknown", "memory-limit", 76)
     assert "available memory" in result.reason
     node.taken = lambda: 0
     assert replay(Path(result.folder, "replay.json")).costs == result.costs
@@ -384,6 +386,50 @@ def test_a_run_that_cannot_start_is_refused_early_with_a_size_that_fits(node, mo
         Experiment(Starved, scaling=ScalingConfig(1000)).run()
     assert len(starts) < 25
     assert next(simulate(Experiment(Starved, scaling=ScalingConfig(18)).scenario())).is_over
+
+
+def test_large_steps_after_small_ones_cannot_exhaust_the_last_of_the_memory(node, monkeypatch):
+    deliveries = counted(monkeypatch, "_delivery")
+    node.taken = lambda: min(len(deliveries), 1) * 6 * 10**8 + max(0, len(deliveries) - 96) * 4 * 10**7
+    assert (Experiment(PingPong).run().cause, len(deliveries)) == ("memory-limit", 100)
+
+
+class Books(Starved):
+    needs_memories = True
+
+    @classmethod
+    def regions(cls, n):
+        return [Region(f"r{id}", 1, exclusive_writer(id, n)) for id in range(n)]
+
+
+def test_permissions_that_cannot_fit_are_refused_before_they_exist(node):
+    with pytest.raises(NotEnoughMemory, match=r"permissions of 3,000 processes.*--processes 1100\)"):
+        Experiment(Books, scaling=ScalingConfig(3000)).scenario()
+    assert Experiment("disk-paxos", scaling=ScalingConfig(10_000)).scenario().n == 10_000
+
+
+def test_a_complete_graph_that_cannot_fit_is_refused_before_it_exists(node):
+    node.taken = lambda: 9 * 10**8
+    with pytest.raises(NotEnoughMemory, match=r"complete graph of 5,000 processes.*--processes 1500\)"):
+        Experiment(Neighbourly, scaling=ScalingConfig(5000)).scenario()
+
+
+def test_a_graph_takes_one_pointer_for_each_neighbour():
+    tracemalloc.start()
+    try:
+        complete(400)
+        assert tracemalloc.get_traced_memory()[1] < 10 * 400**2
+    finally:
+        tracemalloc.stop()
+
+
+def test_a_run_is_not_repeated_in_a_worker_without_the_memory_for_it(monkeypatch):
+    monkeypatch.setattr(repetition, "_can_start_workers", lambda: True)
+    monkeypatch.setattr(repetition, "_UNCOPYABLE", set())
+    monkeypatch.setattr(capacity, "bytes_available", lambda: 50 * 2**20)
+    result = Experiment(PingPong).run()
+    assert (result.verdict, result.cause) == ("unknown", "memory-limit")
+    assert "a second Python process" in result.reason
 
 
 def test_a_run_that_outgrows_its_memory_is_still_repeated(node, monkeypatch):
