@@ -13,6 +13,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import NamedTuple
 
+from msgspec import structs
+
 from rayrdma.installed import versions
 from rayrdma.laboratory.checks.locate import locate_violation
 from rayrdma.laboratory.checks.observation import Observation, cached_per_observation
@@ -214,8 +216,10 @@ class Recording:
         scenario = replace(self.scenario, max_events=max(1, self._last_events))
         (again,) = simulate(scenario, readers=Readers(trace=False, stream=text.add))
         assert again.choices is not None
+        assert self._last is not None
         text.add(again.observation.trace or ())
-        return encode_replay(scenario, [again.choices], text.digest, versions())
+        choices = structs.replace(again.choices, shortage=self._last._shortage or again.choices.shortage)
+        return encode_replay(scenario, [choices], text.digest, versions())
 
     def _is_critical_node(self, parties: Sequence[str]) -> bool:
         """Return whether losing the node that hosts ``parties`` would exceed the protocol's fault tolerance.

@@ -51,6 +51,7 @@ class Choices(msgspec.Struct, frozen=True, omit_defaults=True):
             None if the delays decided the order.
         events: the maximum number of events in the round.
         holds_starts: whether a pause also holds back the first step and a restart. Files up to 0.5.0 lack this field.
+        shortage: why the memory budget ended the round, if it did. The replay then has no verdict either.
     """
 
     delays: list[int]
@@ -60,6 +61,7 @@ class Choices(msgspec.Struct, frozen=True, omit_defaults=True):
     order: list[int] | None = None
     events: int = EVENT_LIMIT
     holds_starts: bool = False
+    shortage: str = ""
 
     def schedule(self) -> Schedule:
         if self.order is not None:
@@ -187,7 +189,9 @@ class _Round:
             keeper.finish()
             observation = replace(observe(kernel), _beginning=keeper.beginning, _shortage=self._shortage)
             missing = without_effect(missing, kernel, keeper.activity)
-            return SimulatedRound(observation, choices, round_is_over(kernel), kernel.events, missing)
+            # A round that goes on may end at the user's limit, but its verdict must not depend on the node's memory.
+            is_over = round_is_over(kernel) and not self._shortage
+            return SimulatedRound(observation, choices, is_over, kernel.events, missing)
 
     @contextmanager
     def _discarding(self, kernel: Kernel) -> Iterator[None]:
@@ -207,6 +211,7 @@ class _Round:
                 kernel.run(replayed.events, may_continue=may_continue)
             if self._shortage:
                 raise NotEnoughMemory(f"the replay was stopped: {self._shortage}")
+            self._shortage = replayed.shortage
             return replayed
         scenario, protocol = self._scenario, self._scenario.protocol
         limit = scenario.max_events or simulated_event_limit(scenario.n, scenario.memories)
@@ -217,7 +222,7 @@ class _Round:
         if not kernel.quiescent:  # a replay stops at the same event
             limit = kernel.events
         omega = list(recorder.leaderships()), recorder.stabilises, recorder.detection
-        return Choices(recorder.delays, *omega, events=limit, holds_starts=kernel.holds_starts)
+        return Choices(recorder.delays, *omega, events=limit, holds_starts=kernel.holds_starts, shortage=self._shortage)
 
     def _may_continue(self, kernel: Kernel, keeper: TraceKeeper) -> bool:
         if kernel.events % BATCH_EVENTS == 0:  # the beginning must end at the same event in every repetition

@@ -373,6 +373,26 @@ def test_a_run_that_outgrows_its_memory_is_unknown_and_replays(node, tmp_path, m
     assert replay(Path(result.folder, "replay.json")).costs == result.costs
 
 
+class Lingering(Chatty):
+    """All decide at once, and the round continues because a timer is pending."""
+
+    async def propose(self, value):
+        with self.process.nursery() as nursery:
+            nursery.start(super().propose(value))
+            await self.process.sleep(1000)
+            self.process.decide("v1")
+
+
+def test_a_round_that_goes_on_has_no_verdict_once_it_outgrows_its_memory(node, tmp_path, monkeypatch):
+    deliveries = counted(monkeypatch, "_delivery")
+    node.taken = lambda: len(deliveries) * 10**7
+    result = Experiment(Lingering, run=RunConfig(storage=tmp_path)).run()
+    assert (result.verdict, result.cause) == ("unknown", "memory-limit")
+    node.taken = lambda: 0
+    again = replay(Path(result.folder, "replay.json"))
+    assert (again.cause, again.reason) == (result.cause, result.reason)
+
+
 def test_a_run_with_large_steps_is_stopped_before_it_exhausts_the_memory(node, monkeypatch):
     deliveries = counted(monkeypatch, "_delivery")
     node.taken = lambda: len(deliveries) * 4 * 10**7
