@@ -34,7 +34,7 @@ from rayrdma.laboratory.results.repetition import check_repeatable, in_new_proce
 from rayrdma.laboratory.results.replay import NotReproduced, Replay, explain_changed_log, load_replay
 from rayrdma.laboratory.results.result import Result
 from rayrdma.laboratory.results.trace_file import TraceFile
-from rayrdma.laboratory.simulator.budget import rare_collections, require_pairs_fit
+from rayrdma.laboratory.simulator.budget import fits, rare_collections, require_fit
 from rayrdma.laboratory.simulator.determinism import DEPENDS_ON_HASHES, TraceLines, trace_lines
 from rayrdma.laboratory.simulator.engine import SimulatedRound, simulate
 from rayrdma.laboratory.simulator.tracing import Readers
@@ -54,8 +54,8 @@ Activity = Callable[[str, int, int], object]
 """A callback for what a run on Ray is doing, how many parts of that are done, and how many there are."""
 MAX_COMPLETE_PROCESSES = 5000
 """The limit for the default graph, in which all processes are neighbours."""
-SAMPLED_PROCESSES = 250
-"""The regions of a larger run are first declared for this many processes, to predict their size."""
+SAMPLED_SIZES = 125, 250, 500, 1000, 2000
+"""The regions of a larger run are first declared for these numbers of processes, to predict their size."""
 BYTES_PER_NEIGHBOUR, BYTES_PER_PERMITTED_PROCESS = 8, 80
 """The RAM of an entry in a graph, and in a set of a permission."""
 MAX_REPLAY_HASH_SEEDS = 3
@@ -199,7 +199,7 @@ class Experiment:
         memories = self.scaling.memories
         if memories is None:
             memories = n if protocol.needs_graph else 3 * protocol.sets if protocol.needs_memories else 0
-        if memories and len(inputs) > 2 * SAMPLED_PROCESSES:
+        if memories and len(inputs) > SAMPLED_SIZES[2]:
             _check_permissions_fit(protocol, len(inputs))
         graph = None
         if protocol.needs_graph:
@@ -405,13 +405,22 @@ def _check_view_change_fits(protocol: type[Protocol], inputs: Sequence[Value]) -
 
 
 def _check_permissions_fit(protocol: type[Protocol], n: int) -> None:
-    """Raise NotEnoughMemory if each process has a region that names all others, and those would not fit."""
-    try:
-        half, whole = (_count_permitted(protocol, size) for size in (SAMPLED_PROCESSES // 2, SAMPLED_PROCESSES))
-    except RayrdmaError:  # the protocol need not support these sizes
-        return
-    if whole > 3 * half:  # twice the processes double a linear count, and quadruple a quadratic one
-        require_pairs_fit(n, BYTES_PER_PERMITTED_PROCESS * whole / SAMPLED_PROCESSES**2, "the regions' permissions")
+    """Raise NotEnoughMemory if the permissions of a protocol's regions name too many processes to fit.
+
+    Permissions that name a group, such as a rack, seem quadratic in a sample that is smaller than the group. A refusal
+    therefore rests on the largest sample that is cheap.
+    """
+    needed, is_quadratic = 0.0, False
+    with suppress(RayrdmaError):  # the protocol need not support these sizes
+        taken = BYTES_PER_PERMITTED_PROCESS * _count_permitted(protocol, SAMPLED_SIZES[0])
+        for size in SAMPLED_SIZES[1:]:
+            half, taken = taken, BYTES_PER_PERMITTED_PROCESS * _count_permitted(protocol, size)
+            is_quadratic = taken > 3 * half  # twice the processes double a linear count, and quadruple a quadratic one
+            needed = taken * (n / size) ** (2 if is_quadratic else 1)
+            is_next_cheap = fits(2 * 4 * taken)  # it may take half of the budget
+            if fits(needed) or not (is_quadratic and is_next_cheap):
+                break
+    require_fit("the regions' permissions of", n, needed, is_quadratic)
 
 
 def _count_permitted(protocol: type[Protocol], n: int) -> int:
@@ -427,7 +436,7 @@ def _complete_graph(n: int) -> Graph:
             f"without a topology all {n:,} processes are neighbours, and the limit for that is "
             f"{MAX_COMPLETE_PROCESSES:,}; select a sparse graph, as in --topology random-regular --degree 8"
         )
-    require_pairs_fit(n, BYTES_PER_NEIGHBOUR, "the complete graph")
+    require_fit("the complete graph of", n, n * n * BYTES_PER_NEIGHBOUR, is_quadratic=True)
     return complete(n)
 
 

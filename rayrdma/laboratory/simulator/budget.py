@@ -76,12 +76,8 @@ class MemoryBudget:
                 taken = self.used - before
                 needed = before + taken * len(parties) // done
                 if needed > self.limit and (self.used > self.limit or taken > min(SAMPLE_BYTES, self.limit // 4)):
-                    raise NotEnoughMemory(self._describe_refusal(len(parties), needed))
+                    raise _refusal("starting", len(parties), needed, self.limit)
             yield done
-
-    def _describe_refusal(self, n: int, needed: int) -> str:
-        fitting = self.limit // (GROWTH_AFTER_START * needed // n + MIN_BYTES_PER_PROCESS)
-        return _describe_refusal(f"starting {n:,} processes", needed, self.limit, fitting)
 
     def _measure_if_due(self) -> bool:
         if (now := monotonic()) < self._measure_at:
@@ -97,18 +93,25 @@ class MemoryBudget:
         return True
 
 
-def require_pairs_fit(n: int, bytes_per_pair: float, what: str) -> None:
-    """Raise NotEnoughMemory, with a size that fits, if something that grows with n squared would outgrow a budget."""
-    needed, limit = int(n * n * bytes_per_pair), int(RUN_SHARE * _free_bytes())
-    if needed > max(limit, NEGLIGIBLE_BYTES):
-        fitting = math.sqrt(max(0, limit) / (GROWTH_AFTER_START * bytes_per_pair))
-        raise NotEnoughMemory(_describe_refusal(f"{what} of {n:,} processes", needed, limit, fitting))
+def fits(needed: float) -> bool:
+    """Return whether a run that has not started may take this many bytes."""
+    return needed <= NEGLIGIBLE_BYTES or needed <= RUN_SHARE * _free_bytes()
 
 
-def _describe_refusal(what: str, needed: int, limit: int, fitting: float) -> str:
+def require_fit(what: str, n: int, needed: float, is_quadratic: bool = False) -> None:
+    """Raise NotEnoughMemory, with a size that fits, unless ``needed`` bytes for ``n`` processes fit into a budget."""
+    if not fits(needed):
+        raise _refusal(what, n, int(needed), max(0, int(RUN_SHARE * _free_bytes())), is_quadratic)
+
+
+def _refusal(what: str, n: int, needed: int, limit: int, is_quadratic: bool = False) -> NotEnoughMemory:
+    if is_quadratic:
+        fitting = n * math.sqrt(limit / (GROWTH_AFTER_START * needed))
+    else:
+        fitting = limit / (GROWTH_AFTER_START * needed / n + MIN_BYTES_PER_PROCESS)
     rounded = max(1, int(float(f"{int(fitting):.2g}")))
-    return (
-        f"{what} would take about {format_byte_count(needed)}, but the run may take only "
+    return NotEnoughMemory(
+        f"{what} {n:,} processes would take about {format_byte_count(needed)}, but the run may take only "
         f"{format_byte_count(limit)}; use about {rounded:,} processes (--processes {rounded})"
     )
 

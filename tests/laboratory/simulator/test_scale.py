@@ -18,6 +18,7 @@ from rayrdma import (
     Experiment,
     Partition,
     Pause,
+    Permission,
     Protocol,
     Record,
     Region,
@@ -426,6 +427,19 @@ def test_permissions_that_cannot_fit_are_refused_before_they_exist(node):
     with pytest.raises(NotEnoughMemory, match=r"permissions of 3,000 processes.*--processes 1100\)"):
         Experiment(Books, scaling=ScalingConfig(3000)).scenario()
     assert Experiment("disk-paxos", scaling=ScalingConfig(10_000)).scenario().n == 10_000
+
+
+class Racks(Books):
+    @classmethod
+    def regions(cls, n):
+        racks = (range(id - id % 250, min(n, id - id % 250 + 250)) for id in range(n))
+        return [Region(f"r{id}", 1, Permission(readwrite=rack)) for id, rack in enumerate(racks)]
+
+
+def test_permissions_that_name_a_rack_are_not_taken_for_quadratic(node):
+    assert Experiment(Racks, scaling=ScalingConfig(4000)).scenario().n == 4000
+    with pytest.raises(NotEnoughMemory, match=r"permissions of 50,000 processes would take about 953"):
+        Experiment(Racks, scaling=ScalingConfig(50_000)).scenario()
 
 
 def test_a_complete_graph_that_cannot_fit_is_refused_before_it_exists(node):
