@@ -56,6 +56,8 @@ MAX_COMPLETE_PROCESSES = 5000
 """The limit for the default graph, in which all processes are neighbours."""
 SAMPLED_SIZES = 125, 250, 500, 1000, 2000
 """The regions of a larger run are first declared for these numbers of processes, to predict their size."""
+BYTES_PER_PLANNED_PROCESS = 1000
+"""The RAM of a process's input, faults and place, which exist before an engine measures anything."""
 BYTES_PER_NEIGHBOUR, BYTES_PER_PERMITTED_PROCESS = 8, 80
 """The RAM of an entry in a graph, and in a set of a permission."""
 MAX_REPLAY_HASH_SEEDS = 3
@@ -187,6 +189,7 @@ class Experiment:
         if n < 1:
             raise UsageError(f"a run needs at least one process, not {n}")
         check_size(n, self.scaling.memories or 0)
+        require_fit("planning a run of", n, n * BYTES_PER_PLANNED_PROCESS)
         proposers = protocol.clients or n
         inputs = self._inputs(protocol, proposers)
         if len(inputs) != proposers:

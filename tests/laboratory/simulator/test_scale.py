@@ -415,6 +415,12 @@ def test_large_steps_after_small_ones_cannot_exhaust_the_last_of_the_memory(node
     assert (Experiment(PingPong).run().cause, len(deliveries)) == ("memory-limit", 100)
 
 
+def test_a_run_is_refused_if_not_even_its_plan_fits(node):
+    node.taken = lambda: 95 * 10**7
+    with pytest.raises(NotEnoughMemory, match=r"planning a run of 100,000 processes.*--processes 720\)"):
+        Experiment(Starved, scaling=ScalingConfig(100_000)).scenario()
+
+
 class Books(Starved):
     needs_memories = True
 
