@@ -5,6 +5,7 @@ A *round* executes the protocol once. The *run folder* is the directory for the 
 
 from __future__ import annotations
 
+import warnings
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -23,7 +24,7 @@ from rayrdma.laboratory.costs import Costs
 from rayrdma.laboratory.faults.plan import Crash, Fault, Restart
 from rayrdma.laboratory.faults.tolerance import has_graph_tolerance, tolerance_on, unmet_condition
 from rayrdma.laboratory.inputs.scenario import Scenario
-from rayrdma.laboratory.simulator.budget import rare_collections
+from rayrdma.laboratory.simulator.budget import fits, rare_collections
 from rayrdma.laboratory.simulator.engine import Choices, SimulatedRound, simulate
 from rayrdma.laboratory.simulator.tracing import Readers
 from rayrdma.laboratory.simulator.watchdog import Watchdog
@@ -39,6 +40,8 @@ from .verdict import Judgement, excused, judge
 
 SIMULATED = "simulated"
 RESULT, TRACE, REPLAY, DIAGRAM = "result.json", "trace.jsonl", "replay.json", "diagram.html"
+DIAGRAM_BYTES_PER_EVENT = 500
+"""A diagram shows only a part of a long trace, but pairs the events of all of it."""
 
 
 class ResultNotWritten(NotWritten):
@@ -95,6 +98,7 @@ class Recording:
         self._storage = storage
         self._encodes_trace = needs_digest or storage is not None
         self._folder: RunFolder | None = None
+        self._draws = scenario.trace
         self._write_error: NotWritten | None = None
         # Only a simulation can produce its trace again.
         self._trace_file = TraceFile(self._append_to_trace, is_required=scenario.trace or engine != "sim")
@@ -204,7 +208,7 @@ class Recording:
                 f"p{id}": name for id, name in enumerate(scenario.graph.names if scenario.graph is not None else ())
             },
             folder=str(self._folder.path) if self._folder is not None else None,
-            diagram=str(self._folder.path / DIAGRAM) if self._folder and last and scenario.trace else None,
+            diagram=str(self._folder.path / DIAGRAM) if self._folder and last and self._draws else None,
             refused_by_devices=dict(sum((Counter(round.refused_by_devices) for round in rounds), Counter())),
             costs=costs,
             first_decision_costs=first_decision_costs,
@@ -273,6 +277,7 @@ class Recording:
         choices = [round.choices for round in rounds if round.choices is not None]
         if choices:
             self._folder.write(REPLAY, encode_replay(self.scenario, choices, self.trace_sha256, versions()))
+        self._draws = self._draws and self._has_memory_to_draw()
         result = self.result()
         self._folder.write(RESULT, result.json())
         if result.diagram is not None and self._last is not None:
@@ -287,6 +292,16 @@ class Recording:
             )
             self._folder.write(DIAGRAM, drawn.encode())
         self._folder.mark_latest()
+
+    def _has_memory_to_draw(self) -> bool:
+        """Return whether the last round's diagram fits, and warn if not. The run's budget has left no share for it."""
+        events = 0 if self._last is None else len(self._last.trace or self._last.log)
+        if not (has_memory := fits(events * DIAGRAM_BYTES_PER_EVENT)):
+            warnings.warn(
+                f"there is no memory left for a diagram of {events:,} events; read {TRACE}, or lower --max-events",
+                stacklevel=1,
+            )
+        return has_memory
 
     def _append_to_trace(self, text: bytes) -> None:
         if self._storage is not None:

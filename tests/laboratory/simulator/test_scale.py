@@ -32,7 +32,7 @@ from rayrdma import (
 from rayrdma.clusters import capacity
 from rayrdma.clusters.capacity import NotEnoughMemory
 from rayrdma.laboratory import experiment
-from rayrdma.laboratory.results import repetition, trace_file
+from rayrdma.laboratory.results import recording, repetition, trace_file
 from rayrdma.laboratory.simulator import budget, tracing
 from rayrdma.laboratory.simulator.engine import simulate
 from rayrdma.laboratory.simulator.kernel import Kernel
@@ -372,6 +372,14 @@ def test_a_run_that_outgrows_its_memory_is_unknown_and_replays(node, tmp_path, m
     assert "available memory" in result.reason
     node.taken = lambda: 0
     assert replay(Path(result.folder, "replay.json")).costs == result.costs
+
+
+def test_a_diagram_that_does_not_fit_is_left_out(node, tmp_path, monkeypatch):
+    monkeypatch.setattr(recording, "DIAGRAM_BYTES_PER_EVENT", 10**6)
+    with pytest.warns(UserWarning, match="no memory left for a diagram of 1,200 events"):
+        result = Experiment(PingPong, run=RunConfig(storage=tmp_path, trace=True)).run()
+    assert (result.verdict, result.diagram) == ("done", None)
+    assert {file.name for file in Path(result.folder).iterdir()} == {"result.json", "trace.jsonl", "replay.json"}
 
 
 class Lingering(Chatty):
