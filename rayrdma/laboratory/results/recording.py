@@ -141,8 +141,7 @@ class Recording:
                 checked[position] = earlier
         trace_file = self._trace_file
         if self._encodes_trace:
-            trace_file.add(observation.log if observation.trace is None else observation.trace)
-            trace_file.flush()
+            trace_file.finish_round(observation.log if observation.trace is None else observation.trace)
         summary = summarize_round(observation, live=self.engine != "sim")
         # A single append commits the round, so an interrupt leaves it either fully recorded or not recorded at all.
         self._recorded_rounds.append(_RecordedRound(summary, choices, trace_file.size, trace_file.digest))

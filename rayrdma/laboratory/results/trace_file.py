@@ -9,6 +9,8 @@ from rayrdma.model.trace import Event, encode_in_pieces
 
 MAX_UNREQUESTED_BYTES = 32 * 2**20
 """A simulated run whose trace is longer writes none unless it was asked to, because a replay can produce it."""
+WRITE_BYTES = 2**20
+"""The text is written in parts of about this size, because a run may have little memory left for it."""
 
 
 class TraceFile:
@@ -40,7 +42,15 @@ class TraceFile:
         return self._digest.hexdigest()
 
     def add(self, events: Sequence[Event]) -> None:
-        """Encode the next events."""
+        """Encode the next events of a round that is still running, and so may yet be refused or become too long."""
+        self._add(events, may_write=self._is_required)
+
+    def finish_round(self, events: Sequence[Event]) -> None:
+        """Encode the last events of a round, and write all text."""
+        self._add(events, may_write=True)
+        self._flush()
+
+    def _add(self, events: Sequence[Event], may_write: bool) -> None:
         for piece in encode_in_pieces(events):
             self._digest.update(piece)
             self.size += len(piece)
@@ -48,10 +58,10 @@ class TraceFile:
                 self._unwritten.clear()
             else:
                 self._unwritten += piece
-                if len(self._unwritten) > MAX_UNREQUESTED_BYTES:
-                    self.flush()
+                if may_write and len(self._unwritten) > WRITE_BYTES:
+                    self._flush()
 
-    def flush(self) -> None:
-        """Write the text that is held."""
-        self._append(bytes(self._unwritten))
+    def _flush(self) -> None:
+        for start in range(0, len(self._unwritten) or 1, WRITE_BYTES):  # an empty text still creates the file
+            self._append(bytes(self._unwritten[start : start + WRITE_BYTES]))
         self._unwritten.clear()

@@ -344,6 +344,15 @@ def test_a_long_trace_is_written_only_on_request(trace, tmp_path, short_beginnin
     assert len(Path(again.folder, "trace.jsonl").read_bytes().splitlines()) == 2400
 
 
+@pytest.mark.parametrize("is_required", [False, True])
+def test_the_text_of_a_finished_round_is_not_held_in_memory(is_required):
+    writes = []
+    text = trace_file.TraceFile(lambda part: writes.append((len(part), text.size)), is_required)
+    text.finish_round([Sent(0, 0, 1, Ball(0))] * 100_000)
+    assert sum(size for size, _ in writes) == text.size
+    assert writes[0][1] < 2 * trace_file.WRITE_BYTES < text.size
+
+
 @pytest.fixture
 def node(monkeypatch):
     """A node with 1 GB, of which the run takes as many bytes as the test sets."""
