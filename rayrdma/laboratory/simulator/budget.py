@@ -31,6 +31,8 @@ SAMPLE_BYTES = 2**30
 budget. A smaller sample could consist of a few servers that cost more than their clients."""
 GROWTH_AFTER_START, MIN_BYTES_PER_PROCESS = 4, 48_000
 """For the size that a refusal advises: how many times its start a whole run takes, and what it takes besides."""
+MIN_BYTES_PER_PAIR = 16_000
+"""If all processes are joined, what a run takes besides for the operations, messages and tasks of each pair."""
 MIN_YOUNG_OBJECTS, YOUNG_OBJECTS_PER_PROCESS = 100_000, 150
 """The number of new objects at which the garbage collector runs. Python's default is at most 2,000."""
 
@@ -106,7 +108,7 @@ def require_fit(what: str, n: int, needed: float, is_quadratic: bool = False) ->
 
 def _refusal(what: str, n: int, needed: int, limit: int, is_quadratic: bool = False) -> NotEnoughMemory:
     if is_quadratic:
-        fitting = n * math.sqrt(limit / (GROWTH_AFTER_START * needed))
+        fitting = math.sqrt(limit / (GROWTH_AFTER_START * needed / n**2 + MIN_BYTES_PER_PAIR))
     else:
         fitting = limit / (GROWTH_AFTER_START * needed / n + MIN_BYTES_PER_PROCESS)
     rounded = max(1, int(float(f"{int(fitting):.2g}")))

@@ -447,7 +447,7 @@ class Books(Starved):
 
 
 def test_permissions_that_cannot_fit_are_refused_before_they_exist(node):
-    with pytest.raises(NotEnoughMemory, match=r"permissions of 3,000 processes.*--processes 1100\)"):
+    with pytest.raises(NotEnoughMemory, match=r"permissions of 3,000 processes.*--processes 210\)"):
         Experiment(Books, scaling=ScalingConfig(3000)).scenario()
     assert Experiment("disk-paxos", scaling=ScalingConfig(10_000)).scenario().n == 10_000
 
@@ -467,7 +467,7 @@ def test_permissions_that_name_a_rack_are_not_taken_for_quadratic(node):
 
 def test_a_complete_graph_that_cannot_fit_is_refused_before_it_exists(node):
     node.taken = lambda: 9 * 10**8
-    with pytest.raises(NotEnoughMemory, match=r"complete graph of 5,000 processes.*--processes 1500\)"):
+    with pytest.raises(NotEnoughMemory, match=r"complete graph of 5,000 processes.*--processes 68\)"):
         Experiment(Neighbourly, scaling=ScalingConfig(5000)).scenario()
 
 
