@@ -17,6 +17,7 @@ import warnings
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
+from types import FrameType
 from typing import Any
 
 import ray
@@ -235,14 +236,45 @@ def _current_cluster() -> str:
 def _connect(**options: Any) -> None:
     """Call `ray.init`, then restore the SIGTERM handler, because Ray's handler prints a stack trace and exits."""
     sigterm_handler = signal.getsignal(signal.SIGTERM)
-    with warnings.catch_warnings():
+    with _deferring_interrupt(), warnings.catch_warnings():
         # Older Rays print a tip about GPUs, which we do not use.
         warnings.filterwarnings("ignore", "Tip: ", FutureWarning)
         # Older Rays also leave /dev/null open.
         warnings.filterwarnings("ignore", "unclosed file .*/dev/null", ResourceWarning)
         ray.init(log_to_driver=False, logging_level="error", **options)
-    if threading.current_thread() is threading.main_thread():
-        signal.signal(signal.SIGTERM, sigterm_handler)
+        if threading.current_thread() is threading.main_thread():
+            signal.signal(signal.SIGTERM, sigterm_handler)
+
+
+@contextlib.contextmanager
+def _deferring_interrupt() -> Iterator[None]:
+    """Handle a first Ctrl-C only after `ray.init`, and then disconnect. A second one is handled at once.
+
+    Ray cannot shut down a half-made connection. Its threads crash this process at exit, and no other can be made.
+    """
+    handler = signal.getsignal(signal.SIGINT)
+    if not callable(handler) or threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    deferred: list[FrameType | None] = []
+
+    def defer(_: int, frame: FrameType | None) -> None:
+        if deferred:
+            handler(signal.SIGINT, deferred.pop())
+        else:
+            deferred.append(frame)
+
+    signal.signal(signal.SIGINT, defer)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGINT, handler)
+        if deferred:
+            try:
+                handler(signal.SIGINT, deferred[0])
+            except BaseException:
+                ray.shutdown()
+                raise
 
 
 @contextlib.contextmanager

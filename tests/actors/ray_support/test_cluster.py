@@ -1,5 +1,6 @@
 """A command that cannot join a running Ray gives Ray's reason."""
 
+import signal
 import socket
 
 import pytest
@@ -62,3 +63,24 @@ def test_a_ray_that_does_not_listen_is_absent(listener, monkeypatch):
     assert failure(monkeypatch, AUTO_ADDRESS, AssertionError()).startswith("you have no Ray cluster running")
     assert failure(monkeypatch, address, AssertionError()).startswith(f"no Ray answers at {address} (")
     assert failure(monkeypatch, "no port", ValueError("malformed")).startswith("no Ray answers at no port (malformed)")
+
+
+@pytest.mark.parametrize(("presses", "expected"), [(1, ["connected", "shut down"]), (2, [])])
+def test_one_ctrl_c_lets_ray_finish_connecting_and_then_disconnects(listener, monkeypatch, presses, expected):
+    steps = []
+
+    def init(**options):
+        for _ in range(presses):
+            signal.raise_signal(signal.SIGINT)
+        steps.append("connected")
+
+    monkeypatch.setattr(ray, "init", init)
+    monkeypatch.setattr(ray, "shutdown", lambda: steps.append("shut down"))
+    usual = signal.signal(signal.SIGINT, signal.default_int_handler)  # it is ignored in the background of a script
+    try:
+        with pytest.raises(KeyboardInterrupt), ray_session(AUTO_ADDRESS):
+            steps.append("entered")
+        assert signal.getsignal(signal.SIGINT) is signal.default_int_handler
+    finally:
+        signal.signal(signal.SIGINT, usual)
+    assert steps == expected
