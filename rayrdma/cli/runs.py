@@ -165,7 +165,7 @@ def run(
             experiment.resilience_of(graph, timeout)
     is_large = engine == "ray" and (processes or (graph.n if graph is not None else 0)) > MAX_DEFAULT_ACTORS
     with _verdict_first(as_json), progress_reporter(lines=is_large and not as_json) as report:
-        result = planned.run(lambda done, rounds: report("running rounds", done, rounds), activity=report)
+        result = planned.run(lambda done, rounds: report(_after_round(done, rounds), done, rounds), activity=report)
     _print_result(result, as_json)
     if result.folder is not None and not Path(result.folder, TRACE).exists():
         warn(
@@ -178,6 +178,11 @@ def run(
             f"use an earlier time (in {unit}), an operation that the run reaches, a larger set, or more --rounds"
         )
     return result.exit_code
+
+
+def _after_round(done: int, rounds: int) -> str:
+    """Describe what a run does once ``done`` of its rounds have ended."""
+    return "running rounds" if done < rounds else "finishing the run"
 
 
 def replay(

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from rayrdma.cli.output import progress_reporter
 from tests.cli.command import ROOT, Command, Finished, environment, run_alone, started
 
 KEYS = {
@@ -252,3 +253,9 @@ def test_what_importing_it_does_not_import(imported: str, heavy: tuple[str, ...]
         [sys.executable, "-c", code], env=environment(), capture_output=True, text=True, check=True, cwd=ROOT
     )
     assert finished.stdout.strip() == "[]"
+
+
+def test_progress_does_not_announce_rounds_after_the_last(rayrdma: Command, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("rayrdma.cli.runs.progress_reporter", lambda lines: progress_reporter(lines=True))
+    assert rayrdma("run", "paxos").errors.splitlines() == ["finishing the run"]
+    assert rayrdma("run", "paxos", "--rounds", 2).errors.splitlines() == ["running rounds", "finishing the run"]
