@@ -10,6 +10,7 @@ import gc
 import math
 import resource
 import sys
+from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -26,9 +27,9 @@ NEGLIGIBLE_BYTES = 16 * 2**20
 """A run that has grown by less is never stopped, because that would free nothing."""
 BATCH_BYTES = 640 * 2**20
 """What a batch of events can take without warning, if each of them broadcasts to 100,000 processes."""
-SAMPLE_BYTES = 2**30
-"""The cost of the first processes predicts that of the others once they have taken this much, or a quarter of the
-budget. A smaller sample could consist of a few servers that cost more than their clients."""
+SAMPLE_BYTES, MIN_SAMPLED_PARTIES = 2**30, 16
+"""The cost of the first processes predicts that of the others once there are this many, and they have taken this much
+or a quarter of the budget. A smaller sample could consist of a few servers that cost more than their clients."""
 GROWTH_AFTER_START, MIN_BYTES_PER_PROCESS = 4, 48_000
 """For the size that a refusal advises: how many times its start a whole run takes, and what it takes besides."""
 MIN_BYTES_PER_PAIR = 16_000
@@ -72,12 +73,17 @@ class MemoryBudget:
         Raises:
             NotEnoughMemory: at the rate so far, the loop would outgrow the budget.
         """
-        before = self.used
+        measured: deque[tuple[int, int]] = deque()  # how many were done, and the bytes that were used by then
+        before = 0
         for done in parties:
-            if self._measure_if_due() and done:
-                taken = self.used - before
-                needed = before + taken * len(parties) // done
-                if needed > self.limit and (self.used > self.limit or taken > min(SAMPLE_BYTES, self.limit // 4)):
+            is_measured = self._measure_if_due()
+            if not done:  # this includes what the run has taken since the last loop
+                before = self.used
+            if is_measured or not done:
+                measured.append((done, self.used))
+                needed = _extrapolate(measured, len(parties))
+                is_sampled = done >= MIN_SAMPLED_PARTIES and self.used - before > min(SAMPLE_BYTES, self.limit // 4)
+                if self.used > self.limit or (is_sampled and needed > self.limit):
                     raise _refusal("starting", len(parties), needed, self.limit)
             yield done
 
@@ -93,6 +99,18 @@ class MemoryBudget:
         free = self.limit / RUN_SHARE - self.used
         self.is_at_risk = free < BATCH_BYTES or self.used - earlier > NEGLIGIBLE_BYTES
         return True
+
+
+def _extrapolate(measured: deque[tuple[int, int]], total: int) -> int:
+    """Return the bytes in use at the end of a loop, and drop the measurements that are no longer needed.
+
+    Only the rate of the later half counts, because the first processes may be servers that cost more than the others.
+    """
+    done, used = measured[-1]
+    while len(measured) > 2 and measured[1][0] <= done // 2:
+        measured.popleft()
+    done_earlier, used_earlier = measured[0]
+    return used + max(0, used - used_earlier) * (total - done) // max(1, done - done_earlier)
 
 
 def fits(needed: float) -> bool:

@@ -37,6 +37,7 @@ from rayrdma.laboratory.simulator import budget, tracing
 from rayrdma.laboratory.simulator.engine import simulate
 from rayrdma.laboratory.simulator.kernel import Kernel
 from rayrdma.laboratory.simulator.keys import identity
+from rayrdma.laboratory.simulator.omega import SimulatedOmega
 from rayrdma.model.errors import ProtocolError
 from rayrdma.model.graph import complete
 from rayrdma.model.permissions import everyone, exclusive_writer
@@ -424,6 +425,21 @@ def test_a_run_that_cannot_start_is_refused_early_with_a_size_that_fits(node, mo
         Experiment(Starved, scaling=ScalingConfig(1000)).run()
     assert len(starts) < 25
     assert next(simulate(Experiment(Starved, scaling=ScalingConfig(18)).scenario())).is_over
+
+
+@pytest.mark.parametrize("servers", [1, 5])
+def test_a_few_large_servers_do_not_get_their_many_clients_refused(servers, node, monkeypatch):
+    starts = counted(monkeypatch, "_start")
+    node.taken = lambda: min(len(starts), servers) * 5 * 10**8 // servers
+    assert Experiment(Starved, scaling=ScalingConfig(1000)).run().verdict == "blocked"
+
+
+def test_what_a_run_takes_between_two_loops_is_not_taken_for_the_cost_of_one_process(node, monkeypatch):
+    looks = []
+    monkeypatch.setattr(SimulatedOmega, "begin", lambda omega: looks.append(omega))
+    node.taken = lambda: len(looks) * 8 * 10**8
+    with pytest.raises(NotEnoughMemory, match=r"1,000 processes would take about 762.9 MiB.*--processes 230\)"):
+        Experiment(Starved, scaling=ScalingConfig(1000)).run()
 
 
 def test_large_steps_after_small_ones_cannot_exhaust_the_last_of_the_memory(node, monkeypatch):
