@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import re
 from pathlib import Path
 from statistics import median
@@ -17,7 +18,14 @@ from rayrdma.laboratory.inputs.reference import LOGS, resolve
 from rayrdma.laboratory.simulator import watchdog
 from rayrdma.laboratory.simulator.explore import hunt as hunting
 from rayrdma.laboratory.simulator.explore import search
-from rayrdma.laboratory.simulator.explore.draw import EXPLORED_FAULT_KINDS, STRATEGIES, Shape, draw, shapes_of
+from rayrdma.laboratory.simulator.explore.draw import (
+    EXPLORED_FAULT_KINDS,
+    STRATEGIES,
+    Shape,
+    _crash_trigger,
+    draw,
+    shapes_of,
+)
 from rayrdma.laboratory.simulator.explore.hunt import Finding, Tally, hunt
 from rayrdma.laboratory.simulator.explore.search import Budget, Search
 from rayrdma.laboratory.simulator.explore.shrink import shrink, size
@@ -202,6 +210,11 @@ def test_no_more_fails_than_is_tolerated(protocol: type[Protocol]) -> None:
         most = tolerance_on(protocol, scenario.n, scenario.memories, scenario.graph)
         assert len(processes) <= most.processes, seed
         assert len(memories) <= most.memories, seed
+
+
+def test_a_crash_before_the_first_step_is_common() -> None:
+    triggers = [_crash_trigger(random.Random(seed), resolve("mm-paxos-linear"), 10) for seed in range(1000)]
+    assert 50 < triggers.count(0.0) < 150
 
 
 def test_a_protocol_is_held_to_what_it_says_that_it_tolerates() -> None:

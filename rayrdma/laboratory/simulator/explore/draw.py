@@ -75,6 +75,8 @@ BYZANTINE = "byzantine"
 PROCESS_OPERATIONS = ("operation", "read", "write", "permission", "swap", "send")
 MAX_FAULT_TIME_DELAYS = 100
 """The upper bound, in delays, of random times: when a fault starts, how long it lasts, and when Omega stabilises."""
+CRASH_AT_START_SHARE = 0.2
+"""The share of the timed crashes that strike before a process's first step."""
 MAX_RUN_EVENTS = 2_000
 """The maximum number of events in a run of the usual size.
 
@@ -410,7 +412,9 @@ def _long_running_faults(
 
 def _crash_trigger(rng: random.Random, protocol: type[Protocol], n: int) -> float | After:
     if rng.random() < 0.5:
-        return float(rng.randrange(MAX_FAULT_TIME_DELAYS))
+        time = rng.randrange(MAX_FAULT_TIME_DELAYS)
+        # Many protocols send all that matters in their first step, so that only a crash before it can block them.
+        return 0.0 if time >= (1 - CRASH_AT_START_SHARE) * MAX_FAULT_TIME_DELAYS else float(time)
     operation, count = rng.choice(PROCESS_OPERATIONS), rng.randrange(1, 12)
     if protocol.messages if operation == "send" else protocol.needs_memories or protocol.needs_graph:
         return After(operation, count)
