@@ -433,12 +433,17 @@ def _count_permitted(protocol: type[Protocol], n: int) -> int:
     return sum({id(members): len(members) for members in sets}.values())
 
 
-def _complete_graph(n: int) -> Graph:
+def check_complete_size(n: int) -> None:
+    """Raise UsageError if ``n`` processes are too many for the default graph."""
     if n > MAX_COMPLETE_PROCESSES:
         raise UsageError(
             f"without a topology all {n:,} processes are neighbours, and the limit for that is "
             f"{MAX_COMPLETE_PROCESSES:,}; select a sparse graph, as in --topology random-regular --degree 8"
         )
+
+
+def _complete_graph(n: int) -> Graph:
+    check_complete_size(n)
     require_fit("the complete graph of", n, n * n * BYTES_PER_NEIGHBOUR, is_quadratic=True)
     return complete(n)
 

@@ -12,7 +12,14 @@ import msgspec
 from rayrdma.clusters.capacity import NotEnoughMemory
 from rayrdma.clusters.isolation import TimedOut
 from rayrdma.laboratory.costs import Costs
-from rayrdma.laboratory.experiment import Experiment, RunConfig, ScalingConfig, record_run, resilience_of
+from rayrdma.laboratory.experiment import (
+    Experiment,
+    RunConfig,
+    ScalingConfig,
+    check_complete_size,
+    record_run,
+    resilience_of,
+)
 from rayrdma.laboratory.faults.listing import list_briefly
 from rayrdma.laboratory.faults.plan import CrashSet
 from rayrdma.laboratory.inputs.crash_sets import certified_survivors, crash_count
@@ -127,6 +134,8 @@ def _checked_size(job: Job) -> int:
     """Return a point's size, unless its engine would refuse it only after a large graph has been built."""
     if job.settings.engine != ARRAY:
         check_size(job.point.processes, 0)
+        if job.family is not None and job.family.name == "complete":  # the default, as in a single run
+            check_complete_size(job.point.processes)
     return job.point.processes
 
 

@@ -161,6 +161,12 @@ def test_a_live_point_is_invalid_only_if_its_set_up_refuses_it(is_in_set_up, ver
     assert measure_live(grid.job(*grid.points())).row.verdict == verdict
 
 
+def test_a_point_that_is_too_large_for_the_default_graph_names_a_sparse_one(tmp_path):
+    rows = read(Sweep(["mm-paxos-linear"], processes=[100_000]).run(tmp_path))
+    assert {*rows.verdict} == {"invalid"}
+    assert rows.reason[0].endswith("--topology random-regular --degree 8")
+
+
 def test_clients_add_no_fault_tolerance(tmp_path):
     assert [*read(Sweep([protocols.Service], processes=[3]).run(tmp_path)).tolerated] == [1]
 
