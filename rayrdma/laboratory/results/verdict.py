@@ -33,7 +33,7 @@ _SENTENCES = {
     Cause.ALL_SETTLED: f"every live process {SETTLED}",
     Cause.CUT_OFF: "no process decided, and the round did not wait for all of them",
     Cause.EVENT_LIMIT: (
-        "the run was cut short: it reached the limit of --max-events, or the play does not end with 'and so on'"
+        "the run was cut short: it reached the limit of --max-events, so raise that (or end a play with 'and so on')"
     ),
     Cause.STILL_ACTIVE: "processes were still active at the timeout, so a longer --timeout may help",
     Cause.SLOW_ACTOR: "an actor was too slow or paused, so a longer --timeout may help",
