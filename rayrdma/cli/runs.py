@@ -164,7 +164,7 @@ def run(
         with warnings_as_lines():  # the solver warns if it runs out of time, and the run reuses its result
             experiment.resilience_of(graph, timeout)
     is_large = engine == "ray" and (processes or (graph.n if graph is not None else 0)) > MAX_DEFAULT_ACTORS
-    with _verdict_first(as_json), progress_reporter(lines=is_large and not as_json) as report:
+    with warnings_as_lines(), _verdict_first(as_json), progress_reporter(lines=is_large and not as_json) as report:
         result = planned.run(lambda done, rounds: report(_after_round(done, rounds), done, rounds), activity=report)
     _print_result(result, as_json)
     if result.folder is not None and not Path(result.folder, TRACE).exists():
@@ -194,7 +194,7 @@ def replay(
     out: Out = Path("runs"),
 ) -> int:
     """Replay a recorded simulation, and verify that its trace is identical."""
-    with _verdict_first(as_json):
+    with warnings_as_lines(), _verdict_first(as_json):
         result = experiment.replay(file, out if trace else None)
     if not as_json:
         console().print(f"replayed {file}: the same trace, byte for byte", soft_wrap=True)
