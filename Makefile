@@ -1,6 +1,6 @@
 # The project's commands. `make` without a target lists them, and `.ci/run` shows which ones CI runs.
 
-PYTHON ?= python3
+PYTHON ?= python$(file <.python-version)
 VENV := .venv
 BIN := $(VENV)/bin
 # A venv's scripts contain its absolute path. The stamp's name depends on that path, so a moved checkout reinstalls.
@@ -120,7 +120,7 @@ docs: $(STAMP) ## build the manual in docs/_build, running the commands of the t
 lock: ## regenerate requirements.lock from pyproject.toml, keeping pins that are still valid
 	@tools=$$(mktemp -d) && trap 'rm -rf "$$tools"' EXIT && \
 	echo "lock: fetching the resolver" && \
-	$(PYTHON) -m venv "$$tools" && "$$tools/bin/pip" install --quiet uv==0.13.9 && \
+	$(PYTHON) -m venv "$$tools" && "$$tools/bin/pip" install --quiet uv==0.14.1 && \
 	echo "lock: resolving for Python 3.11 and later" && \
 	"$$tools/bin/uv" pip compile pyproject.toml --extra dev --universal --python-version 3.11 \
 		--generate-hashes --no-annotate --no-header --no-config --quiet --output-file requirements.lock && \
