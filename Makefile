@@ -1,6 +1,6 @@
 # The project's commands. `make` without a target lists them, and `.ci/run` shows which ones CI runs.
 
-PYTHON ?= python$(file <.python-version)
+PYTHON ?= python$(shell cat .python-version)
 VENV := .venv
 BIN := $(VENV)/bin
 # A venv's scripts contain its absolute path. The stamp's name depends on that path, so a moved checkout reinstalls.
@@ -47,7 +47,7 @@ test: $(STAMP) ## run the quick tests of every part; needs neither root nor a ne
 	$(SUITES) quick
 
 test-released: $(STAMP) ## run all tests of released data and examples, as CI does
-	$(SUITES) released
+	$(SUITES) released python311
 
 test-features: $(STAMP) ## run a live test of each feature, as CI does
 	$(SUITES) features
@@ -135,9 +135,9 @@ clean: ## remove .venv, builds and caches, but keep run folders
 # package index is configured only for pip, fall back to pip.
 $(STAMP): requirements.lock pyproject.toml $(KERNELS)
 	@command -v $(PYTHON) >/dev/null || \
-		{ echo "setup: $(PYTHON) was not found; install it (apt install python3-venv) or run make PYTHON=..." >&2; exit 2; }
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
-		{ echo "setup: $$($(PYTHON) --version 2>&1) is too old; rayrdma needs 3.11 or later (make PYTHON=python3.11 ...)" >&2; exit 2; }
+		{ echo "setup: $(PYTHON) was not found; install it (for example with pyenv) or run make PYTHON=..." >&2; exit 2; }
+	@$(PYTHON) -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 15))' || \
+		{ echo "setup: $$($(PYTHON) --version 2>&1) is not supported; use 3.14, the newest for which Ray is built (make PYTHON=python3.14 ...)" >&2; exit 2; }
 	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || \
 		{ echo "setup: $(PYTHON) cannot create virtual environments; apt install python3-venv" >&2; exit 2; }
 	@test -e $@ || { echo "setup: creating .venv with $$($(PYTHON) --version)"; $(PYTHON) -m venv --clear $(VENV); }

@@ -33,7 +33,7 @@ def test_the_lock_holds_pins_and_hashes_and_nothing_else():
     assert not hash_follows, "requirements.lock ends within a pin"
 
 
-@pytest.mark.parametrize("python", ["3.11", "3.12", "3.13"])
+@pytest.mark.parametrize("python", ["3.11", "3.12", "3.13", "3.14"])
 def test_each_requirement_has_one_pin_that_fits(python: str):
     environment = {"python_version": python, "python_full_version": f"{python}.0"}
     pins = [Requirement(line.rstrip(" \\")) for line in LOCK.read_text().splitlines() if not line.startswith(" ")]
@@ -61,7 +61,7 @@ COMMANDS = {
     "setup": [],
     "demo": ["bin/python examples/survive_restart.py", "bin/rayrdma table"],
     "test": ["-m tests.suites quick\n"],
-    "test-released": ["-m tests.suites released\n"],
+    "test-released": ["-m tests.suites released python311\n"],
     "test-features": ["-m tests.suites features\n"],
     "test-all": ["-m tests.suites \n"],
     "test-tools": [".ci/install-tools"],
@@ -148,7 +148,7 @@ class Checkout:
     def __init__(self, folder: Path, *, version: tuple[int, ...] = (3, 11, 2), without_venv: bool = False):
         self.folder = folder / "a checkout"
         self.folder.mkdir()
-        for name in ("Makefile", "requirements.lock", "pyproject.toml"):
+        for name in ("Makefile", ".python-version", "requirements.lock", "pyproject.toml"):
             shutil.copy(ROOT / name, self.folder)
         self.log = folder / "log"
         self.python = folder / "python"
@@ -223,10 +223,11 @@ def said(done: subprocess.CompletedProcess[str]) -> list[str]:
     return [line for line in done.stderr.splitlines() if not line.startswith("make: ***")]
 
 
-def test_setup_names_a_python_that_is_too_old(tmp_path: Path):
-    checkout = Checkout(tmp_path, version=(3, 10, 13))
+@pytest.mark.parametrize("version", [(3, 10, 13), (3, 15, 1)])
+def test_setup_names_an_unsupported_python(tmp_path: Path, version: tuple[int, ...]):
+    checkout = Checkout(tmp_path, version=version)
     (line,) = said(checkout.setup())
-    assert "is too old; rayrdma needs 3.11 or later" in line
+    assert "is not supported; use 3.14" in line
     assert checkout.asked() == []
 
 

@@ -32,7 +32,7 @@ from tests.suites.report import note_skip
 ROOT = Path(__file__).resolve().parent.parent
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 (OLDEST_RAY,) = (each.removeprefix("ray>=") for each in PROJECT["dependencies"] if each.startswith("ray>="))
-OLDEST = f"{OLDEST_RAY}/{PROJECT['requires-python'].removeprefix('>=')}"
+OLDEST = f"{OLDEST_RAY}/{PROJECT['requires-python'].removeprefix('>=').partition(',')[0]}"
 NEWEST = "2.61.0/3.14"
 """Pinned, so that no release of Ray breaks the suite by itself. Who raises it changes README.md, too."""
 OTHER_PYTHON = "RAYRDMA_TEST_OTHER_PYTHON"

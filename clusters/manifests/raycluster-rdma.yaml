@@ -6,7 +6,7 @@ kind: RayCluster
 metadata:
   name: rayrdma
 spec:
-  rayVersion: 2.60.0
+  rayVersion: 2.61.0
   authOptions: {mode: token}
   headGroupSpec:
     rayStartParams: {}

@@ -7,7 +7,7 @@ kind: RayCluster
 metadata:
   name: rayrdma
 spec:
-  rayVersion: 2.60.0
+  rayVersion: 2.61.0
   authOptions: {mode: token}  # Ray 2.61 and later require a token. KubeRay stores it in the secret "rayrdma".
   gcsFaultToleranceOptions:  # Without this, losing the head node loses every actor that has no storage path.
     redisAddress: rayrdma-redis:6379  # To use your own Redis, add redisPassword and delete the Redis resources below.
@@ -26,7 +26,7 @@ spec:
         #storage securityContext: {fsGroup: 100}  # the group of the image's user
         containers: &containers
           - name: ray
-            image: rayproject/ray:2.60.0-py311
+            image: rayproject/ray:2.61.0-py314
             env:
               - {name: RAY_core_worker_internal_heartbeat_ms, value: "50"}  # Calls notice a dead process sooner.
               #storage - {name: RAYRDMA_STORAGE_PATH, value: /storage}

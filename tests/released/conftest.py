@@ -1,5 +1,6 @@
 """The fixture that gives a simulated cluster the files that a release has written."""
 
+import platform
 from contextlib import suppress
 
 import pytest
@@ -7,8 +8,14 @@ import pytest
 import rayrdma
 from rayrdma.cli import main
 from rayrdma.storage import folder
+from tests.suites.definitions import PYTHON311
 
 from .depot_files import files_of
+
+
+def pytest_runtest_setup(item):
+    if item.get_closest_marker("python311") and platform.python_version() != PYTHON311:
+        pytest.skip(f"needs Python {PYTHON311}, which stored the files; make test-released sets that up")
 
 
 def write_to_simulated_disk(path, content):

@@ -5,7 +5,6 @@ labelled "after" follow it. A task's result says "early" if it ran then, and "la
 The checks use only the public interface, so they must pass unchanged in every later version.
 """
 
-import sys
 import zlib
 
 import pytest
@@ -17,10 +16,8 @@ from .test_depot import MB, both_forms, pattern, wait_for_rows
 
 PHASES = "before", "after"
 
-needs_bytecode = pytest.mark.skipif(sys.version_info[:2] != (3, 11), reason="the files hold bytecode of Python 3.11")
 
-
-@needs_bytecode
+@pytest.mark.python311
 @both_forms
 def test_frames_of_a_script(unpack, form):
     unpack("1556f0b7/frames", form)
@@ -33,7 +30,7 @@ def test_frames_of_a_script(unpack, form):
     ]
 
 
-@pytest.mark.skipif(sys.version_info[:3] != (3, 11, 7), reason="the frames name the asyncio code of Python 3.11.7")
+@pytest.mark.python311
 @both_forms
 def test_frames_of_a_package_and_of_asyncio(unpack, simulated_cluster, form):
     unpack("1556f0b7/frames", form)
@@ -58,7 +55,7 @@ def test_frames_of_a_package_and_of_asyncio(unpack, simulated_cluster, form):
     ]
 
 
-@needs_bytecode
+@pytest.mark.python311
 @both_forms
 def test_pending_calls(unpack, form):
     unpack("1556f0b7/calls", form)
@@ -79,7 +76,7 @@ def test_pending_calls(unpack, form):
     assert caller.weigh("flour") == 5
 
 
-@needs_bytecode
+@pytest.mark.python311
 @both_forms
 def test_references(unpack, simulated_cluster, form):
     unpack("1556f0b7/references", form)
@@ -135,7 +132,7 @@ def test_a_logged_eviction_restarts_a_task_that_has_made_a_call(unpack, form):
 
 @both_forms
 @pytest.mark.parametrize("release", ["b1d32aa9", "1556f0b7"])
-@pytest.mark.parametrize("name", ["module-mill", pytest.param("script-mill", marks=needs_bytecode)])
+@pytest.mark.parametrize("name", ["module-mill", pytest.param("script-mill", marks=pytest.mark.python311)])
 def test_a_logged_upgrade_continues_waiting_tasks_in_the_new_code(unpack, name, release, form):
     unpack(f"{release}/upgrade", form)
     mill = rayrdma.get_actor(name)

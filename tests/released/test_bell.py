@@ -1,13 +1,11 @@
 """A stored frame of rayrdma keeps its module's old name. What it calls still counts as the actor's own code."""
 
-import sys
-
 import pytest
 
 import rayrdma
 
 
-@pytest.mark.skipif(sys.version_info[:2] != (3, 11), reason="needs Python 3.11, which has stored the frames")
+@pytest.mark.python311
 @pytest.mark.parametrize("scenario", ["timer-fired", "timer-pending"])
 def test_a_stored_callback_reads_the_logs_clock_and_random_numbers(unpack, simulated_cluster, scenario, caplog):
     unpack(f"1556f0b7/{scenario}", "storage")

@@ -6,10 +6,8 @@ import rayrdma
 from rayrdma.cli import main
 from rayrdma.replication.coroutines.frames import code_index
 
-from .test_bakery import needs_bytecode
 
-
-@needs_bytecode
+@pytest.mark.python311
 def test_frames_of_another_asyncio_are_refused_and_can_be_dropped(unpack, monkeypatch, caplog):
     find = code_index.code_in_module
 

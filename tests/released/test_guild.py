@@ -15,10 +15,10 @@ import rayrdma
 from rayrdma.cli import main
 
 from .examples import unpack as unpack_archive
-from .test_bakery import PHASES, needs_bytecode
+from .test_bakery import PHASES
 from .test_depot import TIMEOUT_S, both_forms
 
-pytestmark = needs_bytecode
+pytestmark = pytest.mark.python311
 
 Unpack = Callable[[str, str], Path]
 LINE = ("transaction", True, True)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import csv
 import json
-import sys
 import warnings
 from pathlib import Path
 from typing import Any
@@ -101,7 +100,7 @@ def test_a_sweep_continues_to_the_same_results(command: Command, name: str, tmp_
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(sys.version_info[:2] != (3, 11), reason="another minor version of Python runs every point again")
+@pytest.mark.python311
 def test_a_sweep_keeps_the_rows_and_replay_files_of_an_unchanged_protocol(command: Command, tmp_path: Path) -> None:
     saved = continue_sweep("own", tmp_path)
     assert not missing_from(read_rows(tmp_path / "own" / "results.csv"), saved)

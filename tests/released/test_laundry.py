@@ -13,7 +13,7 @@ import pytest
 import rayrdma
 
 from .depot_files import files_of
-from .test_bakery import PHASES, needs_bytecode
+from .test_bakery import PHASES
 from .test_depot import MB, TIMEOUT_S, both_forms, pattern, wait_for_rows
 
 pytestmark = [pytest.mark.sampled, pytest.mark.parametrize("release", ["8423f0c3", "8daa4824"])]
@@ -35,7 +35,7 @@ def check_rows_and_rollback(actor, rows, is_atomic):
     assert actor.all() == (rows if is_atomic else [*rows, "rolled back"])
 
 
-@needs_bytecode
+@pytest.mark.python311
 @both_forms
 @pytest.mark.parametrize("name", ["tail", "frames"])
 def test_only_pending_steps_run_again(unpack, release, name, form):
@@ -54,7 +54,7 @@ def test_only_pending_steps_run_again(unpack, release, name, form):
     assert laundry.clean("new") == ("new, washed late, dried late", 17)
 
 
-@needs_bytecode
+@pytest.mark.python311
 @both_forms
 def test_call_ids(unpack, release, simulated_cluster, form):
     unpack(f"{release}/call-ids", form)
@@ -78,7 +78,7 @@ def test_call_ids(unpack, release, simulated_cluster, form):
     assert len(desk.all()) == 10
 
 
-@needs_bytecode
+@pytest.mark.python311
 @both_forms
 @pytest.mark.parametrize("name", ["upgraded-before", "upgraded-after"])
 def test_workflows_finish_in_their_old_code(unpack, release, simulated_cluster, name, form):

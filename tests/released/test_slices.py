@@ -4,10 +4,8 @@ import pytest
 
 import rayrdma
 
-from .test_bakery import needs_bytecode
 
-
-@needs_bytecode
+@pytest.mark.python311
 @pytest.mark.parametrize("name", ["alone", "pooled", "waiting"])
 def test_slices_in_the_state_in_calls_and_in_results(unpack, simulated_cluster, name):
     unpack("1556f0b7/slices", "storage")

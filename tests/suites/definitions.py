@@ -24,6 +24,8 @@ PHASES = {
 """The pytest options of each kind of test. A suite starts pytest once for each of its phases."""
 NO_WORKER_RESTART = ("--max-worker-restart", "0")
 """A test that times out kills its worker. If pytest-xdist replaces that worker, it can hang forever."""
+PYTHON311 = "3.11.7"
+"""The Python with which the releases stored their data. Debian's pyverbs needs that minor version too."""
 
 
 @dataclass(frozen=True)
@@ -37,6 +39,7 @@ class Suite:
         programs: the arguments of Python for each command that is not one of the phases.
         may_skip: whether it can pass although the host lacks what some of its tests need.
         on_request: whether it takes too long for a plain ``make test-all``.
+        needs_python311: whether it runs in a second environment, with `PYTHON311`.
     """
 
     name: str
@@ -45,6 +48,7 @@ class Suite:
     programs: tuple[tuple[str, ...], ...] = ()
     may_skip: bool = True
     on_request: bool = False
+    needs_python311: bool = False
 
     def commands(self) -> list[tuple[str, ...]]:
         """Return the arguments of Python for each command."""
@@ -110,8 +114,16 @@ def is_within(path: str, places: Collection[str]) -> bool:
 _MUTANT_FILES = tuple(test.partition("::")[0] for test in MUTANT_TESTS)
 _SUITES = (
     Suite("released", phases=("world", "plain", "live"), paths=(RELEASED_TESTS,), may_skip=False),
+    Suite(
+        "python311",
+        phases=("world", "plain"),
+        paths=(RELEASED_TESTS,),
+        programs=(("-m", "tests.guest", "smoke"),),
+        may_skip=False,
+        needs_python311=True,
+    ),
     Suite("quick", phases=("world", "plain", "live")),
-    Suite("features", phases=("live", "machines", "stock"), programs=(("-m", "tests.guest", "smoke"),), may_skip=False),
+    Suite("features", phases=("live", "machines", "stock"), may_skip=False),
     Suite("framework", phases=("world", "plain")),
     Suite("processes", phases=("live",)),
     Suite("simulator", phases=("world",), paths=SIMULATOR_TESTS),
@@ -120,11 +132,11 @@ _SUITES = (
     Suite("end-to-end", phases=("plain", "live"), paths=END_TO_END_TESTS),
     Suite("laboratory", phases=("plain", "live"), paths=LABORATORY_TESTS),
     Suite("setup", phases=("plain",), paths=("tests/test_wheel.py",)),
-    Suite("versions", programs=(("-m", "tests.versions"),)),
-    Suite("verbs", programs=(("-m", "tests.guest", "test"),)),
+    Suite("versions", programs=(("-m", "tests.versions"),), needs_python311=True),
+    Suite("verbs", programs=(("-m", "tests.guest", "test"),), needs_python311=True),
     Suite("browser", programs=(("-m", "pytest", "--suite", "browser", "tests/laboratory/results", "tests/ui"),)),
-    Suite("verbs-all", programs=(("-m", "tests.guest", "test", "--all"),), on_request=True),
-    Suite("verbs-actors", programs=(("-m", "tests.guest", "actors"),), on_request=True),
+    Suite("verbs-all", programs=(("-m", "tests.guest", "test", "--all"),), on_request=True, needs_python311=True),
+    Suite("verbs-actors", programs=(("-m", "tests.guest", "actors"),), on_request=True, needs_python311=True),
 )
 SUITES = {suite.name: suite for suite in _SUITES}
 
@@ -138,6 +150,8 @@ def suite_of(test_id: str, markers: Collection[str]) -> str:
     """Return the name of a test's suite. `tests.guest.suite` divides the tests of ``verbs`` further."""
     if "verbs" in markers or "guests" in markers:
         return "verbs"
+    if "python311" in markers:
+        return "python311"
     is_quick = {"slow", "browser", "machines", "stock"}.isdisjoint(markers)
     if not is_quick and is_within(test_id, [RELEASED_TESTS]):
         return "released"

@@ -1,7 +1,7 @@
 """The live tests that CI runs for each feature. A new feature adds a line.
 
 A test that is not slow stays in ``make test``. The others form the suite ``features``, together with the tests marked
-``stock`` and one test over verbs in a virtual machine (`tests.guest.suite.SMOKE`).
+``stock``. The suite ``python311`` adds one test over verbs in a virtual machine (`tests.guest.suite.SMOKE`).
 """
 
 _LABORATORY = {

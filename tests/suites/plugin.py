@@ -74,7 +74,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         if suite.phases and phase not in suite.phases:
             raise pytest.UsageError(f"no command runs {item.nodeid}; add the phase {phase} to the suite {suite.name}")
         # The suite `released` repeats the quick tests of releases, because `make test` allows them to be skipped.
-        is_repeated = config.option.suite == "released" and is_within(item.nodeid, [RELEASED_TESTS])
+        is_repeated = (config.option.suite, suite.name) == ("released", "quick")
+        is_repeated &= is_within(item.nodeid, [RELEASED_TESTS])
         is_chosen = (is_repeated or suite.name == config.option.suite) and config.option.phase in (None, phase)
         (selected if is_chosen else deselected).append(item)
     config.hook.pytest_deselected(items=deselected)

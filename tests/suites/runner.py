@@ -11,9 +11,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from tests.suites import report
-from tests.suites.definitions import Suite
+from tests.suites.definitions import PYTHON311, Suite
+from tests.versions import find_python
 
 REPORTS = "build/tests"
+PYTHON311_VENV = ".venv/python311"
 Execute = Callable[[Sequence[str], Mapping[str, str]], int]
 """Runs a command with an environment, and returns its exit status."""
 
@@ -36,9 +38,15 @@ def run_suite(suite: Suite, root: Path, execute: Execute) -> Result:
     environment = os.environ | {report.VARIABLE: str(report_path)}
     began = time.monotonic()
     statuses = []
+    python = sys.executable
+    if suite.needs_python311:
+        base = find_python(PYTHON311, root / f"{PYTHON311_VENV}-base")
+        if execute(["make", "setup", f"VENV={PYTHON311_VENV}", f"PYTHON={base}"], environment):
+            return Result(suite.name, f"FAILED, because {PYTHON311_VENV} could not be set up", failed=True)
+        python = str(root / PYTHON311_VENV / "bin/python")
     for command in suite.commands():
         print(f"{suite.name}: python {' '.join(command)}", flush=True)
-        statuses.append(execute([sys.executable, *command], environment))
+        statuses.append(execute([python, *command], environment))
     seconds = time.monotonic() - began
     skips = report.count_skips(report_path)
     if any(statuses):

@@ -70,6 +70,7 @@ def imported_names(path: str) -> list[str]:
         ("tests/guest/test_guests.py::test", ["guests"], "verbs"),
         ("tests/machines/test_head.py::test", ["machines"], "cluster"),
         ("tests/laboratory/results/test_browser.py::test", ["browser"], "browser"),
+        ("tests/released/test_new.py::test", ["python311", "world"], "python311"),
         ("tests/released/test_new.py::test", ["slow", "live"], "released"),
         ("tests/released/test_new.py::test", ["slow", "world"], "released"),
         (f"{FEATURES['Ray Client']}::test", ["slow", "live"], "features"),

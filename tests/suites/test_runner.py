@@ -39,6 +39,16 @@ def test_a_skip_is_summarized_and_fails_the_suites_that_ci_adds(tmp_path: Path, 
     assert summarize([result]).endswith("\n    1 skipped: needs PyTorch")
 
 
+def test_a_suite_for_python_311_runs_in_its_own_environment(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("tests.suites.runner.find_python", lambda version, folder: f"python{version}")
+    commands = []
+    run_suite(SUITES["verbs"], tmp_path, lambda command, environment: commands.append(command))
+    assert commands == [
+        ["make", "setup", "VENV=.venv/python311", "PYTHON=python3.11.7"],
+        [f"{tmp_path}/.venv/python311/bin/python", "-m", "tests.guest", "test"],
+    ]
+
+
 TESTS = """
 import pytest
 
