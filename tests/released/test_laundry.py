@@ -137,7 +137,7 @@ def test_random_values_times_and_error_texts_are_replayed(unpack, release, name,
 
 @both_forms
 @pytest.mark.parametrize("name", ["atomic", "plain"])
-@pytest.mark.parametrize("scenario", ["unpicklable", "repaired"])
+@pytest.mark.parametrize("scenario", [pytest.param("unpicklable", marks=pytest.mark.python311), "repaired"])
 def test_an_unpicklable_state_is_rebuilt_from_its_history(unpack, release, scenario, name, form):
     unpack(f"{release}/{scenario}", form)
     actor = rayrdma.get_actor(name)

@@ -116,7 +116,7 @@ _SUITES = (
     Suite("released", phases=("world", "plain", "live"), paths=(RELEASED_TESTS,), may_skip=False),
     Suite(
         "python311",
-        phases=("world", "plain"),
+        phases=("world", "plain", "live"),
         paths=(RELEASED_TESTS,),
         programs=(("-m", "tests.guest", "smoke"),),
         may_skip=False,

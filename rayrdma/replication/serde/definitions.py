@@ -16,8 +16,8 @@ from rayrdma.replication.serde.digest import HEAP_TYPE_FLAG, decompose_part, dig
 from rayrdma.replication.serde.global_generators import METHOD_TYPES, reduce_generator_function
 
 _IGNORED_ATTRIBUTES = frozenset({
-    "__builtins__", "__cached__", "__dict__", "__doc__", "__file__", "__firstlineno__", "__loader__", "__module__",
-    "__slotnames__", "__spec__", "__static_attributes__", "__weakref__", "_abc_impl",
+    "__annotations_cache__", "__builtins__", "__cached__", "__dict__", "__doc__", "__file__", "__firstlineno__",
+    "__loader__", "__module__", "__slotnames__", "__spec__", "__static_attributes__", "__weakref__", "_abc_impl",
 })  # fmt: skip
 """The attributes that the digest ignores, because they may differ between equal classes, functions and modules."""
 
