@@ -167,11 +167,8 @@ def _describe_struct(struct: type[msgspec.Struct]) -> tuple[Any, ...]:
     names = {field[0] for field in fields}
     options = {option: getattr(struct.__struct_config__, option) for option in _OPTIONS}
     options["kw_only"] = not names <= set(struct.__match_args__)
-    members = {
-        name: value
-        for name, value in vars(struct).items()
-        if name not in names and name not in ("__slots__", "__annotations__", "__module__")
-    }
+    rebuilt = names | {"__slots__", "__module__", "__annotations__", "__annotations_cache__", "__annotate_func__"}
+    members = {name: value for name, value in vars(struct).items() if name not in rebuilt}
     return struct.__name__, fields, struct.__bases__, members, struct.__module__, options
 
 

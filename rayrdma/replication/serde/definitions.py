@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
-from types import CodeType, FunctionType, ModuleType
+from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any, TypeVar
 
 import cloudpickle
@@ -81,7 +81,7 @@ def decompose_definition(part: Any, is_opened: Callable[[Any], bool] = is_by_val
             part.__qualname__,
             part.__code__,
             parameters,
-            part.__closure__,
+            _closure_of(part),
             used,
             defined_attributes(part),
         ]
@@ -101,6 +101,12 @@ def decompose_definition(part: Any, is_opened: Callable[[Any], bool] = is_by_val
         return type(part).__name__, [reduced] if isinstance(reduced, str) else [*reduced[1:]]
     label, content = decompose_part(part)
     return label, [type(part), *content] if label == "object" else content
+
+
+def _closure_of(function: FunctionType) -> tuple[CellType, ...] | None:
+    """Return a function's cells, except the one in which a class's annotations keep its namespace, with its caches."""
+    cells = zip(function.__code__.co_freevars, function.__closure__ or (), strict=True)
+    return tuple(cell for name, cell in cells if name != "__classdict__") or None
 
 
 def shipped_parts(kind: type) -> list[Any]:
