@@ -19,6 +19,7 @@ from contextlib import contextmanager, suppress
 from multiprocessing.connection import Connection, Pipe
 from typing import Any, TypeVar, cast
 
+from rayrdma.interrupts import InterruptSafe
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.process_state import per_process
 
@@ -174,7 +175,7 @@ class _IdleWorkers:
     """The workers that wait for another call, each with the timer that ends it."""
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
+        self._lock = InterruptSafe(threading.Lock())
         self._timers: dict[_Worker, threading.Timer] = {}
 
     def take(self, hash_seed: int | None = None) -> _Worker | None:

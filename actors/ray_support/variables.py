@@ -11,6 +11,7 @@ from os import environ  # the real one even in a simulation, because the user's 
 
 import ray
 
+from rayrdma.interrupts import InterruptSafe
 from rayrdma.process_state import per_process
 
 SUBMITTED_JOB_VARIABLE = "RAY_JOB_CONFIG_JSON_ENV_VAR"
@@ -26,7 +27,8 @@ class _Overrides:
     """The variables of all open `with_variables` blocks. Threads may leave their blocks in any order."""
 
     def __init__(self) -> None:
-        self._lock = threading.RLock()  # reentrant, because a signal handler or a finalizer may look up an actor
+        # Reentrant, because a signal handler or a finalizer may look up an actor.
+        self._lock = InterruptSafe(threading.RLock())
         self._blocks: dict[object, tuple[Mapping[str, str], Mapping[str, str]]] = {}
         self._replaced: dict[str, str | None] = {}
 

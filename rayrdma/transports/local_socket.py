@@ -21,6 +21,7 @@ from pathlib import Path
 
 import msgspec
 
+from rayrdma.interrupts import InterruptSafe
 from rayrdma.model.regions import Record
 from rayrdma.replication.blobs.bundle import lacks_blobs
 from rayrdma.transports.blob_files import BlobFiles
@@ -72,7 +73,7 @@ class LocalSocket:
         self._callers: dict[int, MessageStream] = {}
         self._numbers: dict[int, int] = {}  # maps a socket's descriptor to its client's number
         self._ready: deque[tuple[int, int]] = deque()  # (descriptor, events) pairs that are not handled yet
-        self._sending = threading.Lock()
+        self._sending = InterruptSafe(threading.Lock())
 
     def start(self, instance: int) -> None:
         """Do nothing: a process that uses this socket has only one protocol instance."""

@@ -24,6 +24,7 @@ from rayrdma.actors.replicated.node.log_directory import LogDirectory
 from rayrdma.actors.replicated.replica.runner import LocalReplica
 from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
 from rayrdma.actors.replicated.spec.status import ReplicaStatus
+from rayrdma.interrupts import InterruptSafe
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.consensus.interface import CLASS_VERSION, TICK
 from rayrdma.replication.coroutines.protocol import CallSuspended
@@ -63,7 +64,7 @@ class Joined:
         self._name, self._dialer, self._spec = name, RelocatingDialer(folder, name, spec.birth), spec
         self._replica, self._rejoin = replica, rejoin
         self._callers = SessionPool(name, self._dialer, replica.calls if is_running else None, spec.birth)
-        self._checked_at, self._rejoin_lock = 0.0, threading.RLock()
+        self._checked_at, self._rejoin_lock = 0.0, InterruptSafe(threading.RLock())
 
     def __getattr__(self, method: str) -> Any:
         reads, repeatable = self._spec.skips_log(method), self._spec.is_read_only(method)

@@ -20,6 +20,7 @@ from collections.abc import Callable
 
 from rayrdma.actors.replicated.common import background_failures
 from rayrdma.actors.replicated.common.threads import prepare_for_shutdown
+from rayrdma.interrupts import InterruptSafe
 from rayrdma.process_state import per_process
 from rayrdma.steady_clock import monotonic
 
@@ -76,7 +77,7 @@ class Job:
 class _Scheduler:
     def __init__(self) -> None:
         # Releasing `_signal` wakes one idle worker. Unlike a Condition, a lock stays consistent after an interrupt.
-        self._lock, self._signal = threading.Lock(), threading.Lock()
+        self._lock, self._signal = InterruptSafe(threading.Lock()), threading.Lock()
         self._signal.acquire()
         self._requests: deque[tuple[Job, float]] = deque()
         self._starting = False  # whether a new worker has yet to read the requests

@@ -36,6 +36,7 @@ from rayrdma.actors.replicated.primitives.claims import Claim, Cleanup
 from rayrdma.actors.replicated.primitives.lease_renewer import LeaseRenewer
 from rayrdma.actors.replicated.primitives.lock_state import Leases
 from rayrdma.actors.replicated.primitives.steps import Steps, run, run_async
+from rayrdma.interrupts import InterruptSafe
 from rayrdma.model.errors import UsageError, require_integer
 from rayrdma.process_state import per_process_cache
 from rayrdma.replication.state_machine.context import forbid_in_method
@@ -106,7 +107,7 @@ class LeasedPrimitive(Primitive):
         """Forget all permits. Called in a forked child, because permits stay with the process that acquired them."""
         self._held: list[Permit] = []
         # Reentrant, because a signal handler or a finalizer may release a permit while this thread holds the lock.
-        self._changing = threading.RLock()
+        self._changing = InterruptSafe(threading.RLock())
 
     def __getstate__(self) -> dict[str, Any]:
         return {name: value for name, value in vars(self).items() if name not in ("_held", "_changing")}
@@ -155,13 +156,12 @@ class LeasedPrimitive(Primitive):
     def _acquire_steps(self, claim: Claim, holder: str, says: Any, timeout: float | None) -> Steps[int]:
         deadline, seen = deadline_after(timeout), _highest_token(self._actor._info.name)
         call = "acquire_fenced", holder, self.lease, says, seen[0]
-        token: int
         token, seconds = yield claim.step(*call)
         while not token and monotonic() < deadline:
             token, seconds = yield claim.step(*call, event=IS_FREE, until=min(deadline, monotonic() + seconds))
         if token:
             seen[0] = max(seen[0], token)
-        return token
+        return int(token)
 
     def _new_permit(self, caller: Caller) -> Permit:
         _forbid_lease_in_method()

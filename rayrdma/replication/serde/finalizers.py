@@ -14,6 +14,7 @@ from gc import is_finalized
 from typing import Any, TypeVar
 from weakref import WeakSet, finalize, getweakrefs, ref
 
+from rayrdma.interrupts import InterruptSafe
 from rayrdma.model.source_location import is_library_file
 from rayrdma.replication.serde.local_values import forget
 from rayrdma.replication.serde.plain_data import is_of_library
@@ -26,7 +27,7 @@ FINALIZER_TIMEOUT_S = 30.0
 """How long those of a stand-alone actor may take together. Ray allows the same."""
 DISARMED_CLASSES: WeakSet[type] = WeakSet()
 """The classes with ``__del__`` of the actors that this process has held."""
-_lock = RLock()
+_lock = InterruptSafe(RLock())
 
 
 def finalizers_of(cls: type) -> list[str]:
