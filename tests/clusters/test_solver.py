@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import os
 import select
 import signal
@@ -17,6 +18,7 @@ from typing import Any
 import networkx as nx
 import pytest
 
+from rayrdma.actors.process.sweeper import PIDFD_OPEN
 from rayrdma.clusters import isolation, solver
 from rayrdma.clusters.exact import largest_blocking_set
 from rayrdma.clusters.isolation import WorkerCrashed, call_isolated
@@ -27,6 +29,13 @@ pytestmark = pytest.mark.live
 
 TIMEOUT_S = 60
 SEGFAULT = partial(signal.raise_signal, signal.SIGSEGV)
+
+
+def pidfd_open(pid: int) -> int:
+    """Portable builds of Python lack `os.pidfd_open`."""
+    descriptor = ctypes.CDLL(None).syscall(PIDFD_OPEN, pid, 0)
+    assert descriptor >= 0
+    return descriptor
 
 
 def ends(pidfd: int) -> bool:
@@ -45,7 +54,7 @@ def test_a_worker_is_shared_until_it_crashes_or_idles(monkeypatch: pytest.Monkey
     assert call_isolated(os.getpid) == first != os.getpid()
     with pytest.raises(WorkerCrashed, match="its process ended: Segmentation fault"):
         call_isolated(SEGFAULT)
-    second = os.pidfd_open(call_isolated(os.getpid))
+    second = pidfd_open(call_isolated(os.getpid))
     monkeypatch.setattr(isolation, "IDLE_TIMEOUT_S", 0)
     call_isolated(os.getpid)
     assert ends(second)
@@ -119,7 +128,7 @@ def test_no_solver_is_left_behind(sent: signal.Signals, tmp_path: Path) -> None:
     command, pipe = [sys.executable, "-u", tmp_path / "script.py"], subprocess.PIPE
     with subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True) as script:
         assert script.stdout is not None
-        solvers = [os.pidfd_open(int(script.stdout.readline())) for _ in range(3)]
+        solvers = [pidfd_open(int(script.stdout.readline())) for _ in range(3)]
         script.send_signal(sent)
         assert all([ends(each) for each in solvers])  # noqa: C419  (each call also closes its descriptor)
         assert script.communicate()[1] == ""

@@ -72,7 +72,7 @@ class OwnHandle(Handle):
         return count if is_own else 1
 
     @cached_property
-    def _router(self) -> CallRouter:
+    def _router(self) -> CallRouter:  # type: ignore[override]
         forbid_call_in_method()
         name, actor_id, storage_path = self._address
         if (new_handle := NEW_ACTOR.get(None)) is not None and new_handle() is self:

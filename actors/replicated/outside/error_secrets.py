@@ -206,7 +206,7 @@ def secrets_in(name: str, value: str) -> list[str]:
 
 def declared_variables() -> tuple[str, ...]:
     """Return the names of the ``env_vars`` of this process's job and actor."""
-    runtime_env = outside_method(lambda: ray.get_runtime_context().runtime_env if ray.is_initialized() else {})
+    runtime_env: Any = outside_method(lambda: ray.get_runtime_context().runtime_env if ray.is_initialized() else {})
     return tuple(name for name in runtime_env.get("env_vars") or () if not name.startswith(SETTING_PREFIXES))
 
 

@@ -229,7 +229,6 @@ class Barrier(Primitive):
     def _wait_steps(self, claim: Claim, party: str, timeout: float | None) -> Steps[int]:
         deadline = deadline_after(self._timeout if timeout is None else timeout)
         acts = () if self._action is None else (True,)
-        place: int
         round, place = yield claim.step("arrive", party, *acts)
         opened, event = False, until_true("is_open", round, in_turn=False)
         while not opened:
@@ -242,7 +241,7 @@ class Barrier(Primitive):
             # If the round opens just before `give_up`, the next `hear` records that this party has been released.
             if not opened and monotonic() >= deadline and not (yield self._step("give_up", round)):
                 raise BrokenBarrierError
-        return place
+        return int(place)
 
     def _run_action(self, action: Callable[[], object], party: str, round: int, place: int) -> None:
         with self._heartbeats(party, round, place):

@@ -128,7 +128,7 @@ class Primitive(ActorWrapper):
             if options.get("pool") is not None:
                 raise pool_conflict_error(standalone_options[0])
         else:
-            options = {"pool": DEFAULT_POOL} | options
+            options = {"pool": DEFAULT_POOL, **options}
         actor_class = replicated(storage_path=storage_path, **options)(self._replicated)
         actor_class.label, actor_class.ready_made = f"{type(self).__name__}({', '.join(map(repr, args))})", True
         if name is not None:

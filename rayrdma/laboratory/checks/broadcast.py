@@ -25,7 +25,8 @@ from .observation import Check, Observation, Violation, events, notes
 def deliveries(observation: Observation) -> Iterator[tuple[int, int, Sent[Any]]]:
     """Yield (process, origin, message) for each delivery by a correct process, in time order."""
     for _, event in notes(observation, "deliver"):
-        yield (event.process, *event.value)
+        origin, message = event.value
+        yield event.process, origin, message
 
 
 def i1_one_message_a_number(observation: Observation) -> Violation | None:

@@ -28,7 +28,8 @@ from .observation import Check, Observation, Violation, cached_per_observation, 
 def aborts(observation: Observation) -> Iterator[tuple[int, Value, Evidence]]:
     """Yield (process, abort value, evidence) for each correct process that aborted."""
     for _, event in notes(observation, "abort"):
-        yield (event.process, *event.value)
+        value, evidence = event.value
+        yield event.process, value, evidence
 
 
 @cached_per_observation

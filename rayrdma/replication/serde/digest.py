@@ -193,7 +193,7 @@ def decompose_part(part: Any, kept_cached: frozenset[str] = frozenset()) -> tupl
     return "object", [
         _stable_name(kind),
         _stable_name(function),
-        *(each for each in arguments if each is not kind),
+        *(each for each in arguments or () if each is not kind),
         *([*state, *state.values()] if type(state) is dict else [state]),
         *(items or ()),
         *chain.from_iterable(pairs or ()),

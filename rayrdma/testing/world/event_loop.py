@@ -156,7 +156,8 @@ class EventLoop(asyncio.BaseEventLoop):
         """Unwind the pending coroutines at the end of the simulation, before the real modules are back."""
         for task in asyncio.all_tasks(self):
             with contextlib.suppress(BaseException):  # a `finally` block may try to wait
-                task.get_coro().close()
+                if (coroutine := task.get_coro()) is not None:
+                    coroutine.close()
 
 
 def _is_unstarted(coroutine: Coroutine[Any, Any, Any]) -> bool:

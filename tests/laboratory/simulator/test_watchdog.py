@@ -39,7 +39,7 @@ class Loops(Own):
     async def propose(self, value: Value) -> None:
         await self.process.sleep(1)
         while True:  # here
-            pass
+            pass  # here
 
 
 class Sleeps(Own):

@@ -119,7 +119,7 @@ class PooledRef(ActorRef):
         return self.pool.ref
 
     @cached_property
-    def spec(self) -> ActorSpec:
+    def spec(self) -> ActorSpec:  # type: ignore[override]
         """The actor's spec, derived from its pool's spec."""
         return self.log.spec.for_pooled_actor(self.facts)
 

@@ -133,7 +133,7 @@ def _shade(axes: Axes, points: Sequence[Point], colour: Any) -> None:
 
 
 def _mark(axes: Axes, point: Point, style: dict[str, Any]) -> None:
-    styles = style | {"marker": MARKS[point.system]}
+    styles: dict[str, Any] = style | {"marker": MARKS[point.system]}
     x, n = point.connections_per_nic, point.processes
     axes.plot(x, point.share, mfc=style["mec"], zorder=4, **styles)
     if point.blocked is not None:

@@ -166,7 +166,7 @@ def _new_reference(value: Any) -> int:
 
 def _tag_of(value: Any) -> int:
     """Return the tag of a slot that owns a value. The interpreter recognizes None, True and False only with theirs."""
-    return BORROWED_TAG if _HAS_TAGS and sys._is_immortal(value) else 0  # type: ignore[attr-defined]
+    return BORROWED_TAG if _HAS_TAGS and sys._is_immortal(value) else 0
 
 
 @cache

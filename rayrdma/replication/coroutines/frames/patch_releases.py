@@ -28,7 +28,7 @@ def _aexit(group: Any, error_class: Any, error: Any) -> Any:
 
 def _discard_awaited_by(children: Any, waiter: Any, outer: Any) -> None:
     for child in children:
-        asyncio.future_discard_from_awaited_by(child, waiter)  # type: ignore[attr-defined]
+        asyncio.future_discard_from_awaited_by(child, waiter)
 
 
 def _supply(owner: Any, name: str, value: Any) -> None:
@@ -42,7 +42,7 @@ if sys.version_info < (3, 12):
 elif sys.version_info < (3, 14):
     _supply(asyncio.TaskGroup, "_aexit", _aexit)
 else:
-    _supply(asyncio.tasks._AsCompletedIterator, "_cur_task", None)
+    _supply(asyncio.tasks._AsCompletedIterator, "_cur_task", None)  # type: ignore[attr-defined]
     _discard_awaited_by.__module__ = "asyncio.tasks"  # so that it is pickled as the function that it stands for
     _supply(asyncio.tasks, "_discard_awaited_by", _discard_awaited_by)
 

@@ -192,7 +192,8 @@ class FramePickler(CloudPickler):
         if reduced is NotImplemented:
             reduce = self.dispatch_table.get(type(error), methodcaller("__reduce_ex__", pickle.HIGHEST_PROTOCOL))
             reduced = reduce(error)
-        function, arguments, state = [*reduced, None][:3]
+        function, arguments, *rest = reduced
+        state = rest[0] if rest else None
         links = {name: getattr(error, name) for name in _EXCEPTION_LINKS}
         return _filled(function, arguments, (state, links), loading.fill_exception)
 

@@ -55,10 +55,11 @@ def key_of(value: Any) -> Hashable:
     """Return a hashable key that is equal only for values that a protocol cannot distinguish."""
     if isinstance(value, tuple):
         return tuple(map(key_of, value))
+    kind: type = type(value)
     try:
-        return type(value), ENCODE(value)
+        return kind, ENCODE(value)
     except (TypeError, OverflowError):
-        return type(value), value_key(value)
+        return kind, value_key(value)
 
 
 @dataclass(frozen=True)

@@ -109,7 +109,7 @@ class _Walk:
         return id(thing) in self._visited
 
     def one(self, thing: Any) -> None:
-        kind = type(thing)
+        kind: type = type(thing)
         if isinstance(thing, ATOMS):
             self.tokens.append((kind, thing))
             return
