@@ -127,4 +127,7 @@ def shipped_parts(kind: type) -> list[Any]:
 
 def defined_attributes(part: Any) -> dict[str, Any]:
     """Return the attributes that define a class, a function or a module, sorted by name."""
-    return {name: value for name, value in sorted(vars(part).items()) if name not in _IGNORED_ATTRIBUTES}
+    attributes = {name: value for name, value in sorted(vars(part).items()) if name not in _IGNORED_ATTRIBUTES}
+    if attributes.get("__annotate_func__", True) is None:  # Python adds this when it first looks for annotations
+        del attributes["__annotate_func__"]
+    return attributes
