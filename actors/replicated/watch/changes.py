@@ -41,6 +41,7 @@ class Changes:
         self._labels: dict[Contents, str] = {}
         self._named: dict[tuple[int, frozenset[int]], tuple[Contents, str]] = {}  # by the keys of `_left_changed`
         self._fingerprints: dict[int, tuple[Contents, str, Any, object]] = {}  # by the id of the part
+        self._own_of_libraries: dict[int, tuple[str, Any, object]] = {}  # likewise, those that only flag
         self._options: dict[str, dict[str, Setting]] = {}  # by package
         self.may_view_tensor = False
         self._compared: set[Contents] = set()  # of the others, only the signs are compared
@@ -72,7 +73,12 @@ class Changes:
             self.released.append(contents)
 
     def add_stored_objects(self, contents: Contents, variable: Variable) -> None:
-        """Record the libraries' objects in a value in full. The user's code stores into it, so a change is no cache."""
+        """Record the libraries' objects in a value in full. If the user's code stores into it, a change is no cache."""
+        if not (variable.is_named_by_user or variable.place.origin is Origin.USER):
+            for part in contents.opaque + contents.tensors:
+                if id(part) not in self._own_of_libraries:
+                    self._own_of_libraries[id(part)] = variable.place.label, part, fingerprint(part)
+            return
         self._named[id(contents.value), variable.lines] = contents, variable.place.label
         self._add_fingerprints(contents, variable.place.label, contents.opaque + contents.tensors)
 
@@ -173,6 +179,9 @@ class Changes:
             if fingerprint(part) != before:
                 changed.append(label)
                 self._leave_changed(contents)
+        for label, part, before in self._own_of_libraries.values():
+            if fingerprint(part) != before:
+                self._flag(f"changes a library's object in {label}")
         if _left_changed:
             changed += [label for key, (_, label) in self._named.items() if key in _left_changed]
         return changed

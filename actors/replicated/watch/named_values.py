@@ -46,6 +46,7 @@ class Variable(NamedTuple):
         to_store, to_release: after how many lookups the function changes a part of its value, or passes one on.
         lines: those that name it; empty if the function may reach it on any line.
         is_certain: False if the function's store may well be into something else.
+        is_named_by_user: whether the function is the user's, and not a library's.
     """
 
     place: Place
@@ -54,6 +55,7 @@ class Variable(NamedTuple):
     to_release: float = 0
     lines: frozenset[int] = frozenset()
     is_certain: bool = True
+    is_named_by_user: bool = True
 
 
 class Names:
@@ -183,7 +185,9 @@ class Names:
             lookups = self._uses.lookups_before_store(place.name), self._uses.lookups_before_release(place.name)
             lines = self._lines_with(place.name)
             variable = Variable(place, is_compared, *lookups, lines) if lines else Variable(place, is_compared)
-            self.variables[id(place.owner), place.name] = variable
+            self.variables[id(place.owner), place.name] = variable._replace(
+                is_named_by_user=self._origin is Origin.USER
+            )
 
     def _lines_with(self, name: str) -> frozenset[int]:
         lines = {step.positions and step.positions.lineno for step in self._steps if name in names_in(step)}

@@ -1,6 +1,7 @@
 """A change inside a library's table, model or graph is refused, and ordinary use of one is not flagged."""
 
 import decimal
+import importlib
 import io
 import sys
 
@@ -180,3 +181,12 @@ def test_saving_a_model_to_a_file_is_flagged(tmp_path, monkeypatch):
     with path.open("wb") as file:
         for target in path, file:
             assert verdict(None, lambda target=target: torch.save(model.state_dict(), target), monkeypatch)
+
+
+def test_a_librarys_store_into_its_own_object_is_only_flagged(tmp_path, monkeypatch):
+    (tmp_path / "site-packages").mkdir()
+    source = "import weakref\nSTATES = weakref.WeakKeyDictionary()\ndef enter(key): STATES[key] = 1"
+    (tmp_path / "site-packages/weak_library.py").write_text(source)
+    monkeypatch.syspath_prepend(tmp_path / "site-packages")
+    enter = importlib.import_module("weak_library").enter
+    assert verdict(None, lambda: enter(Network), monkeypatch) == "changes a library's object in the global STATES"
