@@ -192,7 +192,7 @@ def chain(kind, length):
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", [Link, SlotLink, ListLink, CountingLink])
 def test_a_long_chain_is_kept(copy, kind):
-    newest, flat = chain(kind, 2000), np.zeros(2)
+    newest, flat = chain(kind, TOO_DEEP), np.zeros(2)
     state = copy(newest=newest, members={newest}, flat=flat, half=flat[1:], lock=threading.Lock())
     assert state.members == {state.newest}
     assert np.shares_memory(state.flat, state.half)
@@ -200,7 +200,7 @@ def test_a_long_chain_is_kept(copy, kind):
     while link is not None:
         keys.append(link.key)
         link = link.older
-    assert keys == [*reversed(range(2000))]
+    assert keys == [*reversed(range(TOO_DEEP))]
 
 
 @dataclass
@@ -230,10 +230,10 @@ class Index:
 
 @pytest.mark.sampled
 def test_setstate_sees_complete_objects_beside_and_above_a_long_chain(copy):
-    newest, item = chain(Link, 1000), Item(5)
+    newest, item = chain(Link, TOO_DEEP), Item(5)
     newest.key = Cart(item)
     state = copy(item=item, cart=Cart(item), index=Index(newest))
-    assert (state.cart.total, state.index.newest.key.total, state.index.length) == (5, 5, 1000)
+    assert (state.cart.total, state.index.newest.key.total, state.index.length) == (5, 5, TOO_DEEP)
 
 
 class Owner(State):
@@ -251,15 +251,15 @@ class Bookmark:
 
 @pytest.mark.slow
 def test_no_load_code_sees_an_empty_link(copy):
-    newest = chain(Link, 1000)
-    assert copy(bookmark=Bookmark(newest)).bookmark.key == 999
+    newest = chain(Link, TOO_DEEP)
+    assert copy(bookmark=Bookmark(newest)).bookmark.key == TOO_DEEP - 1
     assert copy(owner=Owner(newest=newest, bookmark=Bookmark(Link(7, None)))).owner.bookmark.key == 7
     assert "a Bookmark holds a long chain, and would be loaded" in refusal(owner=Owner(bookmark=Bookmark(newest)))
 
 
 @pytest.mark.sampled
 def test_a_chain_in_an_array_is_kept(copy):
-    assert copy(cells=np.array([chain(Link, 1000)])).cells[0].older.key == 998
+    assert copy(cells=np.array([chain(Link, TOO_DEEP)])).cells[0].older.key == TOO_DEEP - 2
 
 
 def test_the_digest_of_a_chain_of_equal_links_notices_a_change_at_its_far_end():
@@ -292,7 +292,7 @@ def test_a_pydantic_model_keeps_its_private_attributes_and_which_fields_were_set
 
 
 @pytest.mark.sampled
-@pytest.mark.parametrize("length", [0, 1000])
+@pytest.mark.parametrize("length", [0, TOO_DEEP])
 def test_pandas_objects_stay_independent_of_each_other(copy, length):
     times = pandas.date_range("2030", periods=3, tz="UTC")
     frame = pandas.DataFrame({"n": [1, 2, 3], "s": [*"abc"], "c": pandas.Categorical([*"xyx"])}, times)
