@@ -25,6 +25,9 @@ HASH_SEED_VARIABLE = "PYTHONHASHSEED"
 PROGRAM = "ray._private.workers.default_worker"
 """A copy of `ray_private.WORKER_PROGRAM`. Importing that module would import Ray in every process that requests a fork.
 """
+SMALL_BYTES_SIZES = range(8, 480, 16)
+"""The length of a ``bytes`` object for each of the sizes in which Python allocates small objects."""
+_padding: list[bytes] = []
 
 
 def socket_path(folder: str) -> str:
@@ -115,7 +118,17 @@ def serve(listener: socket.socket) -> list[str]:
     os.environ.clear()
     os.environ.update(environment)
     os.chdir(folder)
+    _shift_addresses()
     return list(arguments)
+
+
+def _shift_addresses() -> None:
+    """Give this fork's next objects other addresses than those of its siblings, as separate processes would have.
+
+    Otherwise two replicas could agree on an object's default ``hash``, and so confirm each other's differing replay.
+    """
+    for size in SMALL_BYTES_SIZES:
+        _padding.extend(bytes(size) for _ in range(os.urandom(1)[0]))
 
 
 def request_fork(folder: str) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -37,4 +38,4 @@ def test_forks_of_one_server_make_up_their_own_identifiers(on_ray: str) -> None:
 def test_without_a_server_ray_s_own_program_is_run(tmp_path: Path) -> None:
     command = [sys.executable, "-S", fork_server.__file__, f"--temp-dir={tmp_path}", "--gcs-address=somewhere"]
     done = subprocess.run(command, capture_output=True, text=True)
-    assert "default_worker.py: error: the following arguments are required: --cluster-id" in done.stderr
+    assert re.search(r"default_worker.*: error: the following arguments are required: --cluster-id", done.stderr)
