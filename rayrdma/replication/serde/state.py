@@ -339,6 +339,10 @@ def trial_pickler(instance: Any, new_pickler: NewPickler) -> Any:
     return _pickler(new_pickler, id, reducers)
 
 
+class NestedTooDeeply(CannotKeep):
+    """Pickle runs out of stack in a value's containers."""
+
+
 def _is_too_deep(error: Exception) -> bool:
     return isinstance(error, RecursionError) or isinstance(error.__cause__, RecursionError)  # cloudpickle wraps it
 
@@ -370,7 +374,7 @@ def state_pieces(
             if not _is_too_deep(error):
                 raise
             advice = "link instances of a plain class instead of nesting lists, tuples or dicts"
-            raise CannotKeep("it is nested too deeply", advice) from None
+            raise NestedTooDeeply("it is nested too deeply", advice) from None
     for loss, part in first.losses.items():
         if is_strict:
             raise LosesDetail(*loss.rsplit("; ", 1))

@@ -37,7 +37,7 @@ from rayrdma.replication.serde.records import RecordUnpickler, fill_fields, is_p
 from rayrdma.replication.serde.references import RECEIVER
 from rayrdma.replication.serde.refusals import CannotKeep, Leak, collecting_losses, is_tolerated, report_loss
 from rayrdma.replication.serde.script_classes import CLASS_BY_VALUE, ReceivingUnpickler
-from rayrdma.replication.serde.state import PICKLERS, NewPickler, portable_pieces
+from rayrdma.replication.serde.state import PICKLERS, NestedTooDeeply, NewPickler, portable_pieces
 from rayrdma.replication.serde.state_parts import reducer_for
 
 MSGPACK_TYPES = frozenset({type(None), bool, int, float, str, bytes})
@@ -233,6 +233,7 @@ class CopyProblem(NamedTuple):
 
     cause: str
     advice: str = ""
+    is_too_deep: bool = False
 
 
 def check_copyable(value: Any, is_strict: bool = False) -> None:
@@ -264,7 +265,8 @@ def find_copy_problem(value: Any, is_strict: bool = False) -> CopyProblem | None
             break
         found += [each for each in failing if id(each[1]) not in seen]
         seen |= {id(each[1]) for each in failing}
-        if len(found) > MAX_INSPECTED_PARTS:
+        # Each further level of a deep value would fail too, at the cost of another copy.
+        if len(found) > MAX_INSPECTED_PARTS or (found[1:] and found[1][2].is_too_deep):
             name, _, problem = found[1]
             break
     return problem._replace(cause=f"{name} cannot be copied to other replicas: {problem.cause}")
@@ -294,7 +296,7 @@ def _copy_error(value: Any, is_strict: bool = False) -> CopyProblem | None:
         with collecting_losses() as losses:
             is_equal = digest(_copy_of(value, is_strict)) == digest(value)
     except CannotKeep as error:
-        return CopyProblem(str(error), error.advice)
+        return CopyProblem(str(error), error.advice, isinstance(error, NestedTooDeeply))
     except Exception as error:
         return CopyProblem(str(error).rstrip("."))
     if is_strict and losses:  # only loading finds these
