@@ -300,7 +300,8 @@ def _copy_error(value: Any, is_strict: bool = False) -> CopyProblem | None:
     except Exception as error:
         return CopyProblem(str(error).rstrip("."))
     if is_strict and losses:  # only loading finds these
-        return CopyProblem(*next(iter(losses.values())).rsplit("; ", 1))
+        cause, *advice = next(iter(losses.values())).rsplit("; ", 1)
+        return CopyProblem(cause, "".join(advice))
     return None if is_equal else CopyProblem("the copy differs")
 
 
