@@ -29,6 +29,7 @@ def test_each_replayed_result_matches_its_stored_checksum(unpack, monkeypatch):
 
 
 @pytest.mark.slow
+@pytest.mark.python311  # another Python pickles each member again, which gives its blobs new ids
 @pytest.mark.simulated_cluster(nodes=3)
 def test_an_old_blob_passes_through_the_snapshots_of_a_running_log(unpack, simulated_cluster, monkeypatch):
     async def record_fetch(carrier, memory, data):
