@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shlex
+import sys
 import sysconfig
 import threading
 from collections.abc import Callable
@@ -26,7 +27,7 @@ ENVIRONMENT = {
     "HOME": "/root",
     "TERM": "dumb",
     "LANG": "C.UTF-8",
-    "PATH": f"{CHECKOUT}/.venv/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+    "PATH": f"{sys.prefix}/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
     "RAYRDMA_GUEST": "1",
     # Ray gives its processes seconds to start that they do not have on an emulated CPU.
     "RAY_worker_register_timeout_seconds": "600",
