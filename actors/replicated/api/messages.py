@@ -26,6 +26,7 @@ from rayrdma.actors.replicated.api.handle import Method
 from rayrdma.actors.replicated.directory.lookup import NamedMethod
 from rayrdma.actors.replicated.outside.handles import DurableMethod, durable_handle
 from rayrdma.actors.replicated.outside.task_variables import task_without_credentials
+from rayrdma.lazy_annotations import signature_of
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.formats import FORMAT_WITH_OUTCOMES
@@ -167,7 +168,7 @@ def _pack_callback(context: MethodContext, then: Any) -> tuple[str, bytes] | Non
 
 def _check_signature(method: Any, args: tuple[Any, ...], kwargs: dict[str, Any], hint: str = "") -> None:
     try:
-        inspect.signature(method, follow_wrapped=False).bind(*args, **kwargs)
+        signature_of(method, follow_wrapped=False).bind(*args, **kwargs)
     except TypeError as error:
         raise UsageError(f"{method.__qualname__} does not take these arguments{hint}: {error}") from None
 
@@ -192,7 +193,7 @@ def _build_message(
         receiver = Receiver(method._function_name, plain=True)
         callee = cloudpickle.dumps(task_without_credentials(method))
         _check_number_parameter(
-            receiver.name, accepts_number(inspect.signature(method._function).parameters.values()), kwargs
+            receiver.name, accepts_number(signature_of(method._function).parameters.values()), kwargs
         )
     elif isinstance(method, DurableMethod):
         receiver, name = Receiver(repr(method.handle), plain=True), method.name

@@ -65,6 +65,7 @@ def _with_current_globals(part: Any) -> Any:
         return part
     bound = update_wrapper(FunctionType(part.__code__, script, None, part.__defaults__, part.__closure__), part)
     bound.__kwdefaults__, bound.__dict__ = part.__kwdefaults__, part.__dict__  # type: ignore[attr-defined]
+    bound.__annotations__ = part.__annotations__  # since Python 3.14, update_wrapper copies only lazy ones
     return bound
 
 

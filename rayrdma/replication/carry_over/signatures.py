@@ -8,6 +8,7 @@ from functools import partial
 from inspect import Parameter, Signature
 from typing import Any
 
+from rayrdma.lazy_annotations import signature_of
 from rayrdma.replication.carry_over.used_names import Arguments
 
 _VARIADIC = Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD
@@ -28,8 +29,8 @@ def broken_call(old: Any, new: Any, arguments: Arguments | None) -> str:
     if _is_async(old) != _is_async(new):
         return "it has become async" if _is_async(new) else "it is no longer async"
     try:
-        before = inspect.signature(old)
-        after = inspect.signature(new)
+        before = signature_of(old)
+        after = signature_of(new)
     except (TypeError, ValueError):  # a compiled function may have no signature
         return ""
     calls = _extreme_calls(before) if arguments is None else [arguments]

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import inspect
 from typing import Any
 
+from rayrdma.lazy_annotations import signature_of
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import CALL_ID, KEEP_SECONDS
 from rayrdma.replication.coroutines.call_table import NOBODY, CallRecord
@@ -60,7 +60,7 @@ def _check_startable(value: Any, scheduler: Scheduler, method: str, args: Any, k
     if reason := scheduler.exceeded_limit(method, is_queued, 1):
         raise CallCancelled(f"a call of {method} was not executed, because {reason}")
     try:
-        inspect.signature(function.__get__(value, cls), follow_wrapped=False).bind(*args, **kwargs)
+        signature_of(function.__get__(value, cls), follow_wrapped=False).bind(*args, **kwargs)
     except TypeError as error:
         raise TypeError(f"{cls.__name__}.{method}(): {error}") from None
 

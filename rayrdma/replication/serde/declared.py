@@ -20,11 +20,12 @@ from decimal import Decimal
 from enum import Enum
 from fractions import Fraction
 from functools import partial
-from inspect import Parameter, getattr_static, iscoroutinefunction, signature, unwrap
+from inspect import Parameter, getattr_static, iscoroutinefunction, unwrap
 from itertools import accumulate, pairwise
 from types import CodeType, FunctionType, MemberDescriptorType, ModuleType
 from typing import Any, NamedTuple, TypeAlias
 
+from rayrdma.lazy_annotations import signature_of
 from rayrdma.replication.serde.digest import MARSHAL_TYPES
 from rayrdma.replication.serde.paths import attributes_of
 
@@ -97,7 +98,7 @@ def declared_attributes(cls: type) -> dict[str, Attribute]:
 
 def constructor_parameters(cls: type) -> set[str]:
     """Return the names of the parameters of a class's constructors."""
-    return {name for function in construction_code(cls) for name in signature(function).parameters}
+    return {name for function in construction_code(cls) for name in signature_of(function).parameters}
 
 
 def fields_of(cls: type) -> Iterator[tuple[str, Default | None]]:
@@ -292,7 +293,7 @@ def _default_of(
     if not _is_complete(expression) or any(expression[0].offset < target <= end.offset for target in targets):
         return None, ""
     if [step.name for step in expression] == ["LOAD_LOCAL"]:
-        parameter = signature(function).parameters.get(name := expression[0].value)
+        parameter = signature_of(function).parameters.get(name := expression[0].value)
         is_rebound = any(step.name == "STORE_LOCAL" and step.value == name for step in steps)
         if parameter is None or parameter.default is Parameter.empty or is_rebound:
             return None, ""

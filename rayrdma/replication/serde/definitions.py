@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 
 import cloudpickle
 
+from rayrdma.lazy_annotations import REDUCERS
 from rayrdma.replication.serde.digest import HEAP_TYPE_FLAG, decompose_part, digest
 from rayrdma.replication.serde.global_generators import METHOD_TYPES, reduce_generator_function
 
@@ -96,7 +97,7 @@ def decompose_definition(part: Any, is_opened: Callable[[Any], bool] = is_by_val
         return "name", [part.__name__]
     if type(part) in METHOD_TYPES and reduce_generator_function(part) is not NotImplemented:
         return decompose_part(part)
-    if (reducer := cloudpickle.CloudPickler.dispatch_table.get(type(part))) is not None:
+    if (reducer := REDUCERS.get(type(part)) or cloudpickle.CloudPickler.dispatch_table.get(type(part))) is not None:
         reduced = reducer(part)
         return type(part).__name__, [reduced] if isinstance(reduced, str) else [*reduced[1:]]
     label, content = decompose_part(part)

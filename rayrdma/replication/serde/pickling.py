@@ -19,11 +19,12 @@ from typing import Any, TypeAlias
 
 import cloudpickle
 
+from rayrdma.lazy_annotations import REDUCERS, settle_annotations
 from rayrdma.replication.blobs.blob import NewBlob
 from rayrdma.replication.blobs.pickles import PickleFile, Unpickler
 from rayrdma.replication.serde.arrow import is_arrow_array, reduce_arrow_array
 from rayrdma.replication.serde.context_variables import reduce_variable
-from rayrdma.replication.serde.definitions import is_importable
+from rayrdma.replication.serde.definitions import is_by_value, is_importable
 from rayrdma.replication.serde.enum_members import reduce_member, reduce_module_member
 from rayrdma.replication.serde.global_generators import METHOD_TYPES, reduce_generator_function
 from rayrdma.replication.serde.records import record_reducer, reduce_record
@@ -101,7 +102,7 @@ class CloudPickler(cloudpickle.CloudPickler):  # type: ignore[misc]
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         # cloudpickle's table is a ChainMap. Each miss in it takes longer than pickling a small instance.
-        self.dispatch_table: dict[type, Any] = {ContextVar: reduce_variable}
+        self.dispatch_table: dict[type, Any] = {ContextVar: reduce_variable, **REDUCERS}
         for table in reversed(cloudpickle.CloudPickler.dispatch_table.maps):
             self.dispatch_table.update(table)
         super().__init__(*args, **kwargs)
@@ -116,6 +117,8 @@ class CloudPickler(cloudpickle.CloudPickler):  # type: ignore[misc]
             return reduce_generator_function(part)
         if issubclass(type(part), Enum):
             return reduce_module_member(part) if is_importable(type(part)) else reduce_member(part)
+        if issubclass(type(part), type | FunctionType) and is_by_value(part):
+            settle_annotations(part)
         if issubclass(type(part), type):
             assign_id(part)
         elif (reduced := reduce_record(part)) is not NotImplemented:

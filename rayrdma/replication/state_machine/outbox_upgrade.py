@@ -11,6 +11,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from rayrdma.lazy_annotations import signature_of
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.blobs.pickles import without_buffers
 from rayrdma.replication.serde.array_arguments import ARGUMENT_REDUCERS
@@ -117,9 +118,9 @@ def _incompatibility(receiver: Receiver, message: Message, value: Any) -> str:
 def _bind(method: Any, args: list[Any], kwargs: dict[str, Any]) -> None:
     """Raise TypeError if a method does not take these arguments."""
     with suppress(ValueError):  # a built-in method may have no signature
-        signature = inspect.signature(method, follow_wrapped=False)
+        signature = signature_of(method, follow_wrapped=False)
         if all(each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD) for each in signature.parameters.values()):
-            signature = inspect.signature(method)  # look through a decorator that only forwards its arguments
+            signature = signature_of(method)  # look through a decorator that only forwards its arguments
         signature.bind(*args, **kwargs)
 
 

@@ -11,6 +11,7 @@ from ray.exceptions import TaskCancelledError, WorkerCrashedError
 
 from rayrdma.actors.ray_support.head_requests import ask_head
 from rayrdma.actors.ray_support.ray_private import ActorFacts, MethodFacts, accepts_number
+from rayrdma.lazy_annotations import signature_of
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.state_machine.methods import RAY_METHODS
 from rayrdma.testing.world.kernel import Kernel
@@ -81,7 +82,7 @@ def actor_facts(handle: SimulatedActorHandle) -> ActorFacts:
         name: MethodFacts(
             getattr(function, "__ray_num_returns__", 1),
             getattr(function, "__ray_max_task_retries__", retries),
-            accepts_number(inspect.signature(function).parameters.values()),
+            accepts_number(signature_of(function).parameters.values()),
         )
         for name, function in inspect.getmembers(definition.cls, inspect.isfunction)
     }

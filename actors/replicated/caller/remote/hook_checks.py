@@ -16,6 +16,7 @@ from rayrdma.actors.ray_support import ray_private
 from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
 from rayrdma.actors.replicated.caller.remote.call import DirectCall
 from rayrdma.actors.replicated.caller.remote.object_ref import DirectObjectRef
+from rayrdma.lazy_annotations import signature_of
 from rayrdma.replication.serde.values import dump
 
 FLATTEN_ARGS = "ray._common.signature.flatten_args"
@@ -28,11 +29,11 @@ def check_hooks_fit(hooks: Mapping[str, Callable[..., Any]]) -> None:
         function = ray_private.find(path)
         if function is None:
             raise LookupError(f"{path} is missing")
-        parameters = inspect.signature(function).parameters.values()
+        parameters = signature_of(function).parameters.values()
         positional = [each.name for each in parameters if each.kind <= each.POSITIONAL_OR_KEYWORD]
         keywords = {each.name: None for each in parameters if each.kind is each.KEYWORD_ONLY}
         try:
-            inspect.signature(hook).bind(function, *positional, **keywords)
+            signature_of(hook).bind(function, *positional, **keywords)
         except TypeError:
             raise TypeError(f"{path} has other parameters") from None
     for path in ray_private.SUBMITTERS:
