@@ -18,6 +18,7 @@ from types import FunctionType
 from typing import Any, TypeAlias
 
 import cloudpickle
+from msgspec import Struct
 
 from rayrdma.lazy_annotations import REDUCERS, settle_annotations
 from rayrdma.replication.blobs.blob import NewBlob
@@ -30,6 +31,7 @@ from rayrdma.replication.serde.global_generators import METHOD_TYPES, reduce_gen
 from rayrdma.replication.serde.records import record_reducer, reduce_record
 from rayrdma.replication.serde.registered import has_serializer, reduce_sent
 from rayrdma.replication.serde.script_classes import assign_id
+from rayrdma.replication.serde.struct_classes import with_struct_fields
 
 Reducers: TypeAlias = Mapping[type, Callable[[Any], Any] | None]
 
@@ -121,6 +123,8 @@ class CloudPickler(cloudpickle.CloudPickler):  # type: ignore[misc]
             settle_annotations(part)
         if issubclass(type(part), type):
             assign_id(part)
+            if issubclass(part, Struct) and (reduced := super().reducer_override(part)) is not NotImplemented:
+                return with_struct_fields(part, reduced)
         elif (reduced := reduce_record(part)) is not NotImplemented:
             return reduced
         return _reduce_exception(part) if isinstance(part, BaseException) else super().reducer_override(part)

@@ -22,10 +22,12 @@ from types import FunctionType
 from typing import Any, TypeAlias
 
 from cloudpickle import cloudpickle
+from msgspec import Struct
 
 from rayrdma.replication.blobs.pickles import Unpickler
 from rayrdma.replication.serde.definitions import decompose_definition, defined_attributes, is_by_value, shipped_parts
 from rayrdma.replication.serde.digest import HEAP_TYPE_FLAG, digest
+from rayrdma.replication.serde.struct_classes import describe_struct
 
 CLASS_BY_VALUE = b"_make_skeleton_"
 """Occurs in every pickle that contains a class."""
@@ -139,6 +141,8 @@ def _decompose(part: Any) -> tuple[str, Any]:
         members = {name: member.value for name, member in part.__members__.items()}
         attributes = members | {name: value for name, value in attributes.items() if type(value) is FunctionType}
         attributes.pop("_generate_next_value_", None)
+    elif issubclass(part, Struct):  # its defaults and options are not attributes
+        attributes["__struct_config__"] = describe_struct(part)
     return "class", [part.__name__, type(part), part.__bases__, attributes]
 
 
