@@ -26,7 +26,7 @@ FRAMEWORK = (
     *("api", "primitives"),
 )
 LAYERS: tuple[tuple[str, ...], ...] = (
-    ("model", "version", "interrupts", "linux_constants", "process_state", "steady_clock"),
+    ("model", "version", "interrupts", "lazy_annotations", "linux_constants", "process_state", "steady_clock"),
     ("events", "installed", "legacy", "terminal", "text_files"),
     *((f"replication/{package}",) for package in REPLICATION),
     ("protocols",),
