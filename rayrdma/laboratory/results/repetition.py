@@ -24,7 +24,7 @@ from rayrdma.laboratory.faults.byzantine import resolve_behaviour
 from rayrdma.laboratory.inputs.reference import reference_to, resolve
 from rayrdma.laboratory.simulator.determinism import TraceLines, check_deterministic, check_hash_independent
 from rayrdma.laboratory.user_files import is_loaded_by_reference
-from rayrdma.model.errors import RayrdmaError, UsageError
+from rayrdma.model.errors import NotGivingWay, RayrdmaError, UsageError
 from rayrdma.model.protocol import Protocol
 
 T = TypeVar("T")
@@ -173,6 +173,8 @@ def _lines_of_copy(copy: bytes) -> TraceLines | None:
         lines: TraceLines = run()
     except NotEnoughMemory:
         raise
+    except NotGivingWay:  # the line at which the watchdog stops a loop varies, and must not count as a difference
+        return [b"a step that does not yield"]
     except RayrdmaError as error:  # the run has succeeded once, so this is a difference like any other
         return [str(error).encode()]
     return lines
