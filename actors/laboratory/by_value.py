@@ -26,6 +26,7 @@ from rayrdma.laboratory.faults.behaviour import Behaviour
 from rayrdma.model.errors import UsageError
 from rayrdma.model.protocol import Protocol
 from rayrdma.replication.serde.file_names import keep_file_names
+from rayrdma.replication.serde.struct_classes import describe_struct
 
 keep_file_names()
 
@@ -151,11 +152,6 @@ _CACHE = "__msgspec_cache__"
 when needed.
 """
 
-_OPTIONS = (
-    *("frozen", "eq", "order", "array_like", "omit_defaults", "forbid_unknown_fields", "tag", "tag_field"),
-    *("repr_omit_defaults", "weakref", "dict", "cache_hash", "gc"),
-)
-
 
 def _describe_struct(struct: type[msgspec.Struct]) -> tuple[Any, ...]:
     own = inspect.get_annotations(struct)
@@ -165,8 +161,7 @@ def _describe_struct(struct: type[msgspec.Struct]) -> tuple[Any, ...]:
         if field.name in own
     ]
     names = {field[0] for field in fields}
-    options = {option: getattr(struct.__struct_config__, option) for option in _OPTIONS}
-    options["kw_only"] = not names <= set(struct.__match_args__)
+    _, options = describe_struct(struct)
     rebuilt = names | {"__slots__", "__module__", "__annotations__", "__annotations_cache__", "__annotate_func__"}
     members = {name: value for name, value in vars(struct).items() if name not in rebuilt}
     return struct.__name__, fields, struct.__bases__, members, struct.__module__, options
