@@ -46,9 +46,12 @@ def pytest_configure(config: pytest.Config) -> None:
     if not in_a_guest(config):
         from hypothesis import HealthCheck, settings
 
-        examples = 40 * schedules.times
         settings.register_profile(
-            "these", max_examples=examples, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+            "these",
+            parent=settings.get_profile("default"),  # on a CI server, Hypothesis starts with one that ignores the seed
+            max_examples=40 * schedules.times,
+            deadline=None,
+            suppress_health_check=[HealthCheck.too_slow],
         )
         settings.load_profile("these")
         config.option.hypothesis_seed = config.option.hypothesis_seed or str(config.option.seed)
