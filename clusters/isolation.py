@@ -19,6 +19,7 @@ from contextlib import contextmanager, suppress
 from multiprocessing.connection import Connection, Pipe
 from typing import Any, TypeVar, cast
 
+from rayrdma.clusters.capacity import private_bytes
 from rayrdma.interrupts import InterruptSafe
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.process_state import per_process
@@ -79,6 +80,20 @@ def call_isolated(
     if failure is not None:
         raise failure
     return cast(T, result)
+
+
+@contextmanager
+def keeping_idle_worker(hash_seed: int, max_bytes: int) -> Iterator[None]:
+    """Keep an idle worker, if there is one, for a call that follows the block, however long that takes.
+
+    A worker that has grown beyond ``max_bytes`` is not kept, because the block may need its memory.
+    """
+    worker = _idle.take(hash_seed, max_bytes)
+    try:
+        yield
+    finally:
+        if worker is not None:
+            _idle.keep(worker)
 
 
 def end_idle_workers() -> None:
@@ -178,9 +193,11 @@ class _IdleWorkers:
         self._lock = InterruptSafe(threading.Lock())
         self._timers: dict[_Worker, threading.Timer] = {}
 
-    def take(self, hash_seed: int | None = None) -> _Worker | None:
+    def take(self, hash_seed: int | None = None, max_bytes: int | None = None) -> _Worker | None:
         with self._lock:
             for worker in [each for each in reversed(self._timers) if hash_seed in (None, each.hash_seed)]:
+                if max_bytes is not None and private_bytes(worker.process.pid) > max_bytes:
+                    continue
                 self._timers.pop(worker).cancel()
                 if worker.process.poll() is None:
                     return worker

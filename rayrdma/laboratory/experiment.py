@@ -30,7 +30,7 @@ from rayrdma.laboratory.inputs.event_limit import check_event_limit
 from rayrdma.laboratory.inputs.reference import LOGS, check_protocol, refuse_misnamed_checks, resolve
 from rayrdma.laboratory.inputs.scenario import ENGINES, Scenario, check_choice, check_size
 from rayrdma.laboratory.results.recording import Recording
-from rayrdma.laboratory.results.repetition import check_repeatable, in_new_processes, is_user_code
+from rayrdma.laboratory.results.repetition import check_repeatable, in_new_processes, is_user_code, keeping_worker
 from rayrdma.laboratory.results.replay import NotReproduced, Replay, explain_changed_log, load_replay
 from rayrdma.laboratory.results.result import Result
 from rayrdma.laboratory.results.trace_file import TraceFile
@@ -550,9 +550,8 @@ def _recorded_scenario(recorded: Replay) -> Scenario:
 def _run_simulated(
     scenario: Scenario, recording: Recording, progress: Progress | None, on_start: Callable[[], object]
 ) -> None:
-    for simulated in simulate(scenario, on_start=on_start, readers=recording.readers):
-        if recording.rounds == 0 and _has_user_code(scenario):
-            simulated = _check_repeatable(scenario, simulated)
+    rounds = simulate(scenario, on_start=on_start, readers=recording.readers)
+    for simulated in _with_first_repeated(scenario, rounds) if _has_user_code(scenario) else rounds:
         decided = recording.add_simulated(simulated)
         _report_progress(progress, recording)
         if not decided:
@@ -561,6 +560,15 @@ def _run_simulated(
 
 def _has_user_code(scenario: Scenario) -> bool:
     return is_user_code([scenario.protocol, *scenario.byzantine().values()])
+
+
+def _with_first_repeated(scenario: Scenario, rounds: Iterator[SimulatedRound]) -> Iterator[SimulatedRound]:
+    """Yield the rounds, the first of them after the test of determinism."""
+    with keeping_worker():
+        first = next(rounds)
+    yield _check_repeatable(scenario, first)
+    del first  # its trace must not count against the memory of later rounds
+    yield from rounds
 
 
 def _check_repeatable(scenario: Scenario, first: SimulatedRound) -> SimulatedRound:

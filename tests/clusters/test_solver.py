@@ -146,3 +146,15 @@ def call_another_worker():
 @pytest.mark.slow
 def test_the_start_of_a_nested_worker_does_not_count_towards_the_timeout() -> None:
     assert call_isolated(call_another_worker, timeout=2) == "None"
+
+
+def test_a_kept_worker_outlasts_its_idle_timeout_unless_it_is_large(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(isolation, "IDLE_TIMEOUT_S", TIMEOUT_S)
+    isolation.end_idle_workers()
+    worker = call_isolated(os.getpid)
+    with isolation.keeping_idle_worker(0, max_bytes=2**40):
+        assert not isolation._idle._timers
+    assert call_isolated(os.getpid) == worker
+    with isolation.keeping_idle_worker(0, max_bytes=1):
+        assert isolation._idle._timers
+    isolation.end_idle_workers()

@@ -12,13 +12,13 @@ import os
 import pickle
 import sys
 from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager, redirect_stderr, redirect_stdout
+from contextlib import AbstractContextManager, contextmanager, redirect_stderr, redirect_stdout
 from functools import partial
 from typing import Any, TypeVar
 from weakref import WeakSet
 
 from rayrdma.clusters.capacity import NotEnoughMemory, require_bytes
-from rayrdma.clusters.isolation import WorkerCrashed, call_isolated
+from rayrdma.clusters.isolation import WorkerCrashed, call_isolated, keeping_idle_worker
 from rayrdma.laboratory.faults.behaviour import Behaviour
 from rayrdma.laboratory.faults.byzantine import resolve_behaviour
 from rayrdma.laboratory.inputs.reference import reference_to, resolve
@@ -81,6 +81,11 @@ def check_repeatable(
         _compare_hash_seeds(copy, lines, protocol, seed)
 
 
+def keeping_worker() -> AbstractContextManager[None]:
+    """Return a context for a first run, in which the worker of an earlier check waits for `check_repeatable`."""
+    return keeping_idle_worker(_other_hash_seed(), WORKER_BYTES)
+
+
 def in_new_processes(call: Callable[[], T]) -> Iterator[T]:
     """Yield the result of ``call`` in a new process for each of the `HASH_SEEDS`, without its output."""
     for hash_seed in HASH_SEEDS if _can_start_workers() else ():
@@ -93,12 +98,16 @@ def _can_start_workers() -> bool:
     return not _is_repeating and sys.platform == "linux"
 
 
-def _confirms(copy: bytes, lines: TraceLines) -> bool:
-    """Return whether a worker with another hash seed gives the same lines. One of the two has the first seed."""
+def _other_hash_seed() -> int:
+    """Return a hash seed that this process does not have. One of the two is the first of the `HASH_SEEDS`."""
     first, second, *_ = HASH_SEEDS
-    hash_seed = second if os.environ.get("PYTHONHASHSEED") == str(first) else first
+    return second if os.environ.get("PYTHONHASHSEED") == str(first) else first
+
+
+def _confirms(copy: bytes, lines: TraceLines) -> bool:
+    """Return whether a worker with another hash seed gives the same lines."""
     try:
-        return call_isolated(_like_here(partial(_digest_of_copy, copy)), hash_seed=hash_seed) == _digest(lines)
+        return call_isolated(_like_here(partial(_digest_of_copy, copy)), hash_seed=_other_hash_seed()) == _digest(lines)
     except WorkerCrashed:
         return False
 
