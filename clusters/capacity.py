@@ -37,7 +37,12 @@ def bytes_available(usable_share: float = 1.0) -> int:
 
 def private_bytes(pid: int | str = "self") -> int:
     """Return the resident memory of a process, without mapped files and shared memory."""
-    resident_pages, shared_pages = map(int, Path(f"/proc/{pid}/statm").read_text().split()[1:3])
+    # Every simulated run calls this, and `open` would take several times as long.
+    descriptor = os.open(f"/proc/{pid}/statm", os.O_RDONLY)
+    try:
+        resident_pages, shared_pages = map(int, os.read(descriptor, 256).split()[1:3])
+    finally:
+        os.close(descriptor)
     return (resident_pages - shared_pages) * os.sysconf("SC_PAGE_SIZE")
 
 

@@ -57,7 +57,8 @@ class MemoryBudget:
 
     def is_spent(self) -> bool:
         """Return whether the run has outgrown the budget. This is cheap enough to ask every few events."""
-        self._measure_if_due()
+        if monotonic() >= self._measure_at:
+            self._measure()
         return self.used > self.limit
 
     def describe(self) -> str:
@@ -76,7 +77,8 @@ class MemoryBudget:
         measured: deque[tuple[int, int]] = deque()  # how many were done, and the bytes that were used by then
         before = 0
         for done in parties:
-            is_measured = self._measure_if_due()
+            if is_measured := monotonic() >= self._measure_at:
+                self._measure()
             if not done:  # this includes what the run has taken since the last loop
                 before = self.used
             if is_measured or not done:
@@ -87,9 +89,8 @@ class MemoryBudget:
                     raise _refusal("starting", len(parties), needed, self.limit)
             yield done
 
-    def _measure_if_due(self) -> bool:
-        if (now := monotonic()) < self._measure_at:
-            return False
+    def _measure(self) -> None:
+        now = monotonic()
         self._measure_at = now + MEASURE_INTERVAL_S
         earlier, self.used = self.used, _resident_bytes() - self._resident_at_start
         is_near_limit = self.limit == sys.maxsize or 2 * self.used > self.limit
@@ -98,7 +99,6 @@ class MemoryBudget:
             self.limit = int(RUN_SHARE * (self.used + _free_bytes()))
         free = self.limit / RUN_SHARE - self.used
         self.is_at_risk = free < BATCH_BYTES or self.used - earlier > NEGLIGIBLE_BYTES
-        return True
 
 
 def _extrapolate(measured: deque[tuple[int, int]], total: int) -> int:

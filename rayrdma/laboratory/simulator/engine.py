@@ -10,7 +10,6 @@ import gc
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import replace
-from functools import partial
 from typing import Any, TypeVar
 
 import msgspec
@@ -185,7 +184,7 @@ class _Round:
         keeper = TraceKeeper(kernel, self._readers, scenario.faults)
         on_start()
         with self._discarding(kernel), kernel.shared_state.guard(), Watchdog(), closing(kernel):
-            choices = self._handle_events(kernel, partial(self._may_continue, kernel, keeper))
+            choices = self._handle_events(kernel, self._supervisor(kernel, keeper))
             keeper.finish()
             observation = replace(observe(kernel), _beginning=keeper.beginning, _shortage=self._shortage)
             missing = without_effect(missing, kernel, keeper.activity)
@@ -224,11 +223,18 @@ class _Round:
         omega = list(recorder.leaderships()), recorder.stabilises, recorder.detection
         return Choices(recorder.delays, *omega, events=limit, holds_starts=kernel.holds_starts, shortage=self._shortage)
 
-    def _may_continue(self, kernel: Kernel, keeper: TraceKeeper) -> bool:
-        if kernel.events % BATCH_EVENTS == 0:  # the beginning must end at the same event in every repetition
-            keeper.collect()
-        if self._budget.is_spent():
-            self._shortage = self._budget.describe()
-            return False
-        kernel.asks_after_each_event = self._budget.is_at_risk
-        return not (self._readers.only_beginning and keeper.beginning is not None)
+    def _supervisor(self, kernel: Kernel, keeper: TraceKeeper) -> Callable[[], bool]:
+        """Return the function that the kernel asks every few events whether to continue."""
+        budget, only_beginning = self._budget, self._readers.only_beginning
+
+        def may_continue() -> bool:
+            # The beginning must end at the same event in every repetition.
+            if kernel.trace is not None and kernel.events % BATCH_EVENTS == 0:
+                keeper.collect()
+            if budget.is_spent():
+                self._shortage = budget.describe()
+                return False
+            kernel.asks_after_each_event = budget.is_at_risk
+            return not (only_beginning and keeper.beginning is not None)
+
+        return may_continue
