@@ -67,11 +67,11 @@ LONG = 10_000
 class Addressed(Kernel):
     """A simulator whose schedule is told to whom a message goes."""
 
-    def send(self, process: SimulatedProcess, to: int, message: Record, depth: int) -> None:
+    def message_delay(self, process: SimulatedProcess, to: int) -> int:
         schedule = self._omega._schedule
         if isinstance(schedule, ByAddress):
             schedule.to = to
-        super().send(process, to, message, depth)
+        return super().message_delay(process, to)
 
 
 class ByAddress(Schedule):

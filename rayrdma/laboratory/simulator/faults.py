@@ -76,7 +76,7 @@ class FaultInjector:
             return
         if isinstance(fault.at, After):
             if fault.process is not None:
-                self._processes[fault.process].crash_triggers.append((fault.at, fault))
+                self._processes[fault.process].crash_triggers += ((fault.at, fault),)
             elif fault.memory is not None:
                 self._memories.setdefault(fault.memory, []).append((fault.at, fault))
         elif math.ceil(fault.at) <= self._timeline.now:
@@ -117,7 +117,7 @@ class FaultInjector:
         held, process.held = process.held, None
         if self._timeline.trace is not None:
             self._timeline.trace.append(Resumed(self._timeline.now, process.id))
-        starts, process.held_starts = process.held_starts, []
+        starts, process.held_starts = process.held_starts, ()
         for handler, argument in starts:
             handler(argument)
         process._omega_changed()

@@ -24,7 +24,7 @@ from heapq import heappop
 from typing import Any
 
 from rayrdma.laboratory.checks.ending import may_linger
-from rayrdma.laboratory.costs import Counts, count_connections, message_size
+from rayrdma.laboratory.costs import Counts, count_connections
 from rayrdma.laboratory.faults.plan import Byzantine, Crash, Fault, Restart
 from rayrdma.laboratory.inputs.event_limit import EVENT_LIMIT
 from rayrdma.model.boundary import Boundary, ByzantineBoundary, Copies
@@ -46,13 +46,13 @@ from rayrdma.model.protocol import Protocol, create_protocol
 from rayrdma.model.regions import Record, Region, Value
 from rayrdma.model.shared_state import shared_state_of
 from rayrdma.model.tasks import Task
-from rayrdma.model.trace import Decided, Delivered, Issued, Responded, Restarted, Sent, TookEffect
+from rayrdma.model.trace import Decided, Delivered, Issued, Responded, Restarted, TookEffect
 from rayrdma.model.waits import Change, Sleep, Watch
 
 from .faults import FaultInjector, create_byzantine_behaviours
 from .omega import SimulatedOmega
 from .process import ByzantineProcess, Engine, SimulatedProcess
-from .schedule import LOST, Constant, Schedule
+from .schedule import Constant, Schedule
 from .watches import Watches, Watching
 from .world import DELIVERY, EFFECT, FAULT, World
 
@@ -86,13 +86,11 @@ class Kernel(Engine):
     """
 
     __slots__ = (
-        "_copies", "_dead_memories", "_delay", "_faults", "_fixed_delay", "_on_delivery", "_on_effect", "_on_response",
-        "_response_delay", "_size", "_sized", "_watches", "events", "memories", "processes", "shared_state",
-        "start_time",
+        "_copies", "_dead_memories", "_delay", "_faults", "_on_effect", "_on_response", "_on_timer", "_response_delay",
+        "_timers", "_watches", "asks_after_each_event", "events", "memories", "processes", "shared_state", "start_time",
     )  # fmt: skip
 
     holds_starts = True
-    asks_after_each_event = False
 
     def __init__(
         self,
@@ -115,6 +113,7 @@ class Kernel(Engine):
         self._dead_memories = self.world.dead_memories
         self.start_time = self.now
         self.events = 0
+        self.asks_after_each_event = False
         self.decisions: list[Decided] = []
         self.spent_at_decision: list[Counts] | None = None  # `spent()` at the first decision
         self._metered = metered
@@ -124,13 +123,12 @@ class Kernel(Engine):
         self._watches: Watches | None = None  # None until a process first waits for a change
         self._copies = Copies()  # the trace and the memories keep the originals, which no process ever holds
         self._delay, self._response_delay = schedule.delay, schedule.answer
-        self._fixed_delay = 1 if type(schedule) is Constant else 0  # saves a call for each leg
-        self._sized: Record | None = None  # the last message that was sent, because a broadcast is encoded once
-        self._size = 0
+        self.fixed_delay = 1 if type(schedule) is Constant else 0  # saves a call for each leg
+        self.last_message, self.last_message_bytes = None, 0
         # Bind these methods once, for speed: nearly all events use one of them.
-        self._on_effect, self._on_response, self._on_delivery = self._effect, self._response, self._delivery
+        self._on_effect, self._on_response, self.on_delivery = self._effect, self._response, self._delivery
         self._on_timer = self._timer
-        self._in_flight = self._on_effect, self._part, self._on_response, self._on_delivery, self._changed
+        self._in_flight = self._on_effect, self._part, self._on_response, self.on_delivery, self._changed
         self.layout = list(regions if regions is not None else protocol.regions(n))
         named = {region.name: region for region in self.layout}
         self.graph = graph
@@ -167,7 +165,7 @@ class Kernel(Engine):
         self,
         event_limit: int = EVENT_LIMIT,
         until_finished: bool = False,
-        may_continue: Callable[[], bool] | None = None,
+        may_continue: Callable[[], bool] = lambda: True,
     ) -> None:
         """Start every live process, and handle events until none is left or ``event_limit`` is reached.
 
@@ -194,11 +192,10 @@ class Kernel(Engine):
                     stop_at = min(stop_at, 2 * events + MIN_EVENTS_AFTER_FINISH)
                     if events >= stop_at or not self._has_events_in_flight():
                         break
-            is_asking = events % BATCH_EVENTS == 0 or self.asks_after_each_event
-            if is_asking and may_continue is not None and not may_continue():
+            if (events % BATCH_EVENTS == 0 or self.asks_after_each_event) and not may_continue():
                 break
             count = 1 if self.asks_after_each_event else batch - events % batch
-            self.events += self._handle_events(min(count, event_limit - events))
+            self.events += self._handle_events(count if events + count < event_limit else event_limit - events)
         self.world.time = self.now
 
     def _handle_events(self, count: int) -> int:
@@ -210,15 +207,19 @@ class Kernel(Engine):
             if shared_state.is_sampling:
                 shared_state.sample()
             queue = queues[keys[0]]
-            key, _, handler, argument = queue.popleft()
-            if not queue:
-                self._spare_queues.append(queues.pop(heappop(keys)))
+            if type(queue) is tuple:  # a lone event
+                key, _, handler, argument = queue
+                del queues[heappop(keys)]
+            else:
+                key, _, handler, argument = queue.popleft()  # type: ignore[union-attr]
+                if not queue:
+                    del queues[heappop(keys)]
             self.now = key >> 2
             handler(argument)
         return count
 
     def _has_events_in_flight(self) -> bool:
-        return any(entry[2] in self._in_flight for queue in self._queues.values() for entry in queue)
+        return any(entry[2] in self._in_flight for entry in self._calendar_entries())
 
     def _begin(self) -> None:
         """Schedule Omega's outputs, and start every live process."""
@@ -228,7 +229,7 @@ class Kernel(Engine):
         for id in self._metered(range(len(self.processes))):
             process = self.processes[id]
             if process.held is not None:
-                process.held_starts.append((self._start, process))
+                process.held_starts += ((self._start, process),)
             elif not process.crashed:
                 self._start(process)
 
@@ -382,7 +383,7 @@ class Kernel(Engine):
             self._step_locally(process, operation)
         else:
             self.sequence += 1
-            delay = self._fixed_delay or self._delay(process.id, operation.memory, self.now - self.start_time)
+            delay = self.fixed_delay or self._delay(process.id, operation.memory, self.now - self.start_time)
             self.push(((self.now + delay - head_start) << 2 | EFFECT, self.sequence, self._on_effect, operation))
         if process.crash_triggers:
             self._faults.count(process, OPERATION_NAMES[operation.kind], "operation")
@@ -404,20 +405,11 @@ class Kernel(Engine):
             return tuple(map(self._copies.of, response))
         return self._copies.of(response)
 
-    def send(self, process: SimulatedProcess, to: int, message: Record, depth: int) -> None:
-        if self.trace is not None:
-            self.trace.append(Sent(self.now, process.id, to, message))
-        if message is not self._sized:
-            self._sized, self._size = message, message_size(message)
-        process.sent += 1
-        process.sent_bytes += self._size
-        self.sequence += 1
-        delay = self._fixed_delay or self._delay(process.id, -1 - to, self.now - self.start_time)
-        if delay != LOST:
-            sent = process.id, to, message, depth
-            self.push(((self.now + delay) * 4 + DELIVERY, self.sequence, self._on_delivery, sent))
-        if process.crash_triggers:
-            self._faults.count(process, "send")
+    def message_delay(self, process: SimulatedProcess, to: int) -> int:
+        return self._delay(process.id, -1 - to, self.now - self.start_time)
+
+    def count_send(self, process: SimulatedProcess) -> None:
+        self._faults.count(process, "send")
 
     def start_timer(self, process: SimulatedProcess, sleep: Sleep, duration: float) -> None:
         if self._timers is not None and not process.byzantine:
@@ -456,7 +448,7 @@ class Kernel(Engine):
             return
         if process.held is not None:
             if self.holds_starts:
-                process.held_starts.append((self._restart, fault))
+                process.held_starts += ((self._restart, fault),)
             return
         self.world.struck.add(fault)
         self._started[process.id].fence()
@@ -531,7 +523,7 @@ class Kernel(Engine):
         if self._faults.at_memories and not self._faults.response_arrives(operation):
             return
         self.sequence += 1
-        delay = self._fixed_delay or self._response_delay(
+        delay = self.fixed_delay or self._response_delay(
             operation.process.id, operation.memory, self.now - self.start_time
         )
         self.push(((self.now + delay) << 2 | DELIVERY, self.sequence, self._on_response, (operation, response)))

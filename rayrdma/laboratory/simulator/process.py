@@ -4,20 +4,22 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from rayrdma.laboratory.costs import message_size
 from rayrdma.laboratory.faults.plan import After, Crash
 from rayrdma.model.graph import Graph
 from rayrdma.model.operations import Operation
 from rayrdma.model.process import Process
 from rayrdma.model.regions import Record, Region
 from rayrdma.model.signatures import Signatures
-from rayrdma.model.trace import Noted, Refused
+from rayrdma.model.trace import Noted, Refused, Sent
 from rayrdma.model.waits import Change, Sleep, Watch
 
 from .keys import identity
-from .world import VirtualClock
+from .schedule import LOST
+from .world import DELIVERY, VirtualClock
 
 
 class Engine(VirtualClock, ABC):
@@ -25,9 +27,18 @@ class Engine(VirtualClock, ABC):
 
     Attributes:
         instance: the number of this protocol instance. Signatures cover it.
+        fixed_delay: the delay of every message and memory operation's leg, or 0 if the schedule must be asked.
+        on_delivery: the handler of a message's arrival. It takes the sender, the receiver, the message and its depth.
+        last_message, last_message_bytes: the latest message of any process and its size, because most are sent again.
     """
 
+    __slots__ = ("__dict__", "__weakref__", "fixed_delay", "last_message", "last_message_bytes", "on_delivery")
+
     instance: int
+    fixed_delay: int
+    on_delivery: Callable[[tuple[int, int, Record, int]], None]
+    last_message: Record | None
+    last_message_bytes: int
     processes: Sequence[SimulatedProcess]
 
     @abstractmethod
@@ -35,8 +46,12 @@ class Engine(VirtualClock, ABC):
         """Send an operation to its memory, unless the process has crashed, which can happen in mid-step."""
 
     @abstractmethod
-    def send(self, process: SimulatedProcess, to: int, message: Record, depth: int) -> None:
-        """Send a message from ``process`` to the process with id ``to``."""
+    def message_delay(self, process: SimulatedProcess, to: int) -> int:
+        """Ask the schedule for the delay of a message, which may be `LOST`."""
+
+    @abstractmethod
+    def count_send(self, process: SimulatedProcess) -> None:
+        """Count a message of a process that has crash triggers, and crash the process if one is now due."""
 
     @abstractmethod
     def processes_alive(self) -> int:
@@ -89,8 +104,9 @@ class SimulatedProcess(Process):
         self.crashed = False
         # The (handler, argument) events that arrived during a pause. None if the process is not paused.
         self.held: deque[tuple[Any, Any]] | None = None
-        self.held_starts: list[tuple[Any, Any]] = []  # its first step and restarts, which precede the held events
-        self.crash_triggers: list[tuple[After, Crash]] = []
+        # These are tuples, because most processes can then share the empty one.
+        self.held_starts: tuple[tuple[Any, Any], ...] = ()  # its first step and restarts, which precede the held events
+        self.crash_triggers: tuple[tuple[After, Crash], ...] = ()
         self.omega = 0
         self.sent = self.sent_bytes = self.issued = 0
         self.accessed: set[int] = set()
@@ -121,8 +137,21 @@ class SimulatedProcess(Process):
         self._kernel.issue(self, operation)
 
     def _send(self, to: int, message: Record, depth: int) -> None:
-        if not self.crashed:
-            self._kernel.send(self, to, message, depth)
+        if self.crashed:
+            return
+        kernel = self._kernel
+        if kernel.trace is not None:
+            kernel.trace.append(Sent(kernel.now, self.id, to, message))
+        if message is not kernel.last_message:
+            kernel.last_message, kernel.last_message_bytes = message, message_size(message)
+        self.sent += 1
+        self.sent_bytes += kernel.last_message_bytes
+        kernel.sequence = sequence = kernel.sequence + 1
+        if (delay := kernel.fixed_delay) or (delay := kernel.message_delay(self, to)) != LOST:
+            key = (kernel.now + delay) * 4 + DELIVERY
+            kernel.push((key, sequence, kernel.on_delivery, (self.id, to, message, depth)))
+        if self.crash_triggers:
+            kernel.count_send(self)
 
     def _start_timer(self, sleep: Sleep, duration: float) -> None:
         self._kernel.start_timer(self, sleep, duration)

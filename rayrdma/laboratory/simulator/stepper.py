@@ -56,7 +56,7 @@ class Stepper(Kernel):
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         # A chooser may pick any event, so they all wait in one heap instead of the calendar.
-        self._heap = sorted(entry for queue in self._queues.values() for entry in queue)
+        self._heap = sorted(self._calendar_entries())
         self.push = partial(heappush, self._heap)
 
     @property

@@ -6,7 +6,7 @@ Time is counted in *delays*, the usual time that one message takes. An *instance
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from heapq import heappush
 from typing import Any
@@ -58,26 +58,31 @@ class VirtualClock:
     """
 
     # Use slots, because CPython's lookups are slow on an object with more than 30 entries in its __dict__.
-    __slots__ = ("_keys", "_queues", "_spare_queues", "now", "push", "sequence", "trace", "world")
+    __slots__ = ("_keys", "_queues", "now", "push", "sequence", "trace", "world")
 
     def __init__(self, world: World, trace: bool) -> None:
         self.world = world
         self.now = world.time
         self.trace: list[Event] | None = [] if trace else None
         self.sequence = 0
-        self._queues: dict[int, deque[Entry]] = {}  # none of them is empty
-        self._spare_queues: list[deque[Entry]] = []  # creating one would be a fifth of a lone event's cost
+        # No queue is empty. A lone event stands in place of its queue, which would cost more than the event.
+        self._queues: dict[int, Entry | deque[Entry]] = {}
         self._keys: list[int] = []
         self.push: Callable[[Entry], None] = self._enqueue
 
     def _enqueue(self, entry: Entry) -> None:
-        key = entry[0]
-        if key in self._queues:
-            self._queues[key].append(entry)
-        else:
-            queue = self._queues[key] = self._spare_queues.pop() if self._spare_queues else deque()
+        queue = self._queues.setdefault(entry[0], entry)
+        if queue is entry:
+            heappush(self._keys, entry[0])
+        elif isinstance(queue, deque):
             queue.append(entry)
-            heappush(self._keys, key)
+        else:
+            self._queues[entry[0]] = deque((queue, entry))
+
+    def _calendar_entries(self) -> Iterator[Entry]:
+        """Yield the events in the calendar, in no particular order."""
+        for queue in self._queues.values():
+            yield from queue if isinstance(queue, deque) else (queue,)
 
     def at(self, time: int, rank: int, handler: Any, argument: Any) -> None:
         """Schedule the call ``handler(argument)`` for ``time``, or for now if that time has passed."""

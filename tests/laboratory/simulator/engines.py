@@ -59,7 +59,7 @@ class FreeChangePermission(Kernel):
         self._for_nothing(operation, lambda: super(FreeChangePermission, self)._effect(operation))
 
     def _for_nothing(self, operation: Operation, leg: Any) -> None:
-        delay, self._fixed_delay = self._delay, 0
+        delay, self.fixed_delay = self._delay, 0
         if operation.kind is CHANGE_PERMISSION:
             self._delay = lambda process, memory, now: 0
         leg()
