@@ -104,6 +104,8 @@ class CoordinatorHost:
         if name := shared_file([use for report in monitor.reported.values() for use in report.file_uses]):
             raise SharesState.of(self._scenario.protocol, name)
         self._injector.review([*monitor.reported.values()])
+        if self._ram_watch.shortage:
+            self._injector.give_up_on_reports()
         self._stalls |= dict.fromkeys(monitor.stalls.losses())
         # The run may end here. Otherwise the next round's reset finds a dead actor, and this call would only slow it.
         is_complete = all(report.has_finished or report.stopped for report in reports)

@@ -9,7 +9,7 @@ from functools import partial
 from rayrdma.actors.laboratory.participants import Participant, Participants
 from rayrdma.actors.laboratory.reports import HostReport
 from rayrdma.actors.laboratory.timetable import TimedAction, Timetable
-from rayrdma.laboratory.faults.plan import After, Byzantine, Crash, Fault, Partition, Restart
+from rayrdma.laboratory.faults.plan import After, Byzantine, ClockSkew, Crash, Fault, Partition, Restart
 
 
 class FaultInjector:
@@ -83,6 +83,13 @@ class FaultInjector:
             if has_struck:
                 self._struck.add(fault)
                 del self._confirmed[fault]
+
+    def give_up_on_reports(self) -> None:
+        """Stop listing the faults that may have struck by now, because the actors that knew have been killed."""
+        for fault in self._faults:
+            at = 0.0 if isinstance(fault, ClockSkew) else fault.at
+            if isinstance(at, After) or at <= self.timetable.elapsed_s:
+                self._struck.add(fault)
 
     def never_struck(self) -> list[Fault]:
         """Return the planned faults that had not struck when the last round ended."""

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import ray
 
-from rayrdma import Experiment, Protocol, RunConfig, ScalingConfig, make_topology
+from rayrdma import Crash, Experiment, Pause, Protocol, RunConfig, ScalingConfig, make_topology
 from rayrdma.actors.laboratory import footprint, participant_actor
 from rayrdma.actors.laboratory.coordinator import Coordinator
 from rayrdma.actors.laboratory.participant_actor import Usage
@@ -76,6 +76,8 @@ def test_a_run_that_outgrows_its_node_has_no_verdict(protocol, on_ray, monkeypat
         yield coordinator.run_round(1)
 
     monkeypatch.setattr(Coordinator, "rounds", rounds)
-    result = Experiment(protocol, run=RunConfig("ray")).run()
+    due, late = Pause(1, 0, 0.001), Crash(process=2, at=3600)
+    result = Experiment(protocol, run=RunConfig("ray"), faults=[due, late]).run()
+    assert result.never_struck == [str(late)]
     assert (result.verdict, result.cause, result.losses) == ("unknown", "memory-limit", [])
     assert re.fullmatch(r"the run's actors had taken .* on node0, and left only 20.0 MiB free; use .*", result.reason)
