@@ -28,6 +28,7 @@ class FaultInjector:
     Attributes:
         at_memories: whether any fault is triggered by operations at a memory. If False, the kernel can skip
             `response_arrives`.
+        skews: the clock skew of each process that has one.
     """
 
     def __init__(
@@ -45,7 +46,7 @@ class FaultInjector:
         self._ended_pauses: set[Pause] = set()
         self._memories: dict[int, list[tuple[After, Crash]]] = {}  # the crash triggers of each memory
         self._losses = {(fault.process, fault.memory): fault for fault in faults if isinstance(fault, LostCompletion)}
-        self._skews = {fault.process: fault for fault in faults if isinstance(fault, ClockSkew)}
+        self.skews = {fault.process: fault for fault in faults if isinstance(fault, ClockSkew)}
         for number in self._world.dead_processes:
             processes[number].crashed = True
         for fault in faults:
@@ -169,9 +170,9 @@ class FaultInjector:
         return counts[key] == after.count
 
     def skewed_duration(self, process: int, duration: float) -> float:
-        """Return how long a timer of ``duration`` takes in virtual time, given the process's clock skew."""
-        skew = self._skews.get(process)
-        if skew is None or self._timeline.now >= skew.until:
+        """Return how long a timer of ``duration`` takes in virtual time at a process that has a clock skew."""
+        skew = self.skews[process]
+        if self._timeline.now >= skew.until:
             return duration
         self._world.struck.add(skew)
         return duration / skew.rate

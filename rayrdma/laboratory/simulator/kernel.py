@@ -414,7 +414,9 @@ class Kernel(Engine):
     def start_timer(self, process: SimulatedProcess, sleep: Sleep, duration: float) -> None:
         if self._timers is not None and not process.byzantine:
             self._timers[process.id].add(sleep, process.id in self._started and self.has_finished(process.id))
-        due = self.now + max(1, math.ceil(self._faults.skewed_duration(process.id, duration)))
+        if process.id in self._faults.skews:
+            duration = self._faults.skewed_duration(process.id, duration)
+        due = self.now + (math.ceil(duration) if duration > 1 else 1)
         self.sequence += 1
         self.push((due << 2 | DELIVERY, self.sequence, self._on_timer, (process, sleep, process.current.depth)))
 
