@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import OrderedDict, defaultdict
 from collections.abc import Iterable, Iterator
+from heapq import heappop, heappush
 
 from .regions import Record
 from .waits import Receive
@@ -49,42 +50,57 @@ class IndexedArrivals:
 
 
 class IndexedReceives:
-    """A replacement for a list of waiting receives that finds the oldest one for a message in constant time."""
+    """A replacement for a list of waiting receives that finds the oldest one for a message without a scan.
+
+    It drops exactly the receives that a scan would: those that a message passes while nobody awaits them.
+    """
 
     def __init__(self, receives: Iterable[Receive]) -> None:
         self._added = 0
-        self._index(receives)
-
-    def _index(self, receives: Iterable[Receive]) -> None:
-        self._by_number: dict[int, Receive] = {}
-        # For each sender, or None for any, the numbers of the receives for each tuple of types, oldest first.
-        self._numbers: dict[int | None, dict[tuple[type[Record], ...], list[int]]] = {}
+        self._numbers: dict[Receive, int] = {}
+        # For each sender, or None for any, the receives for each tuple of types, oldest first.
+        self._queues: dict[int | None, dict[tuple[type[Record], ...], OrderedDict[Receive, None]]] = {}
+        self._suspects: list[tuple[int, Receive]] = []  # a heap with every receive that may have no waiter
         for receive in receives:
             self.append(receive)
-        self._prune_at = 2 * len(self._by_number) + MAX_SCANNED_RECEIVES
 
     def __iter__(self) -> Iterator[Receive]:
-        return iter(self._by_number.values())
+        return iter(self._numbers)
 
     def __len__(self) -> int:
-        return len(self._by_number)
+        return len(self._numbers)
 
     def append(self, receive: Receive) -> None:
         """Add the newest receive."""
         self._added += 1
-        self._by_number[self._added] = receive
-        self._numbers.setdefault(receive.sender, {}).setdefault(receive.types, []).append(self._added)
+        self._numbers[receive] = self._added
+        queues = self._queues.setdefault(receive.sender, {})
+        if receive.types not in queues:
+            queues[receive.types] = OrderedDict()
+        queues[receive.types][receive] = None
+        self.suspect(receive)
+
+    def suspect(self, receive: Receive) -> None:
+        """Record that a receive has no waiter at the moment."""
+        if receive in self._numbers:
+            heappush(self._suspects, (self._numbers[receive], receive))
 
     def take(self, sender: int, message: Record) -> Receive | None:
         """Remove and return the oldest receive that matches a message and that a task still awaits, if there is one."""
-        if len(self._by_number) > self._prune_at:  # no message would ever remove those for a silent sender
-            self._index([receive for receive in self if receive.waiter is not None])
-        oldest = None
+        oldest, oldest_number = None, self._added + 1
         for key in sender, None:
-            for types, numbers in self._numbers.get(key, {}).items():
+            for types, queue in self._queues.get(key, {}).items():
                 if isinstance(message, types):
-                    while numbers and self._by_number[numbers[0]].waiter is None:
-                        del self._by_number[numbers.pop(0)]
-                    if numbers and (oldest is None or numbers[0] < oldest[0]):
-                        oldest = numbers
-        return None if oldest is None else self._by_number.pop(oldest.pop(0))
+                    first = next((each for each in queue if each.waiter is not None), None)
+                    if first is not None and self._numbers[first] < oldest_number:
+                        oldest, oldest_number = first, self._numbers[first]
+        while self._suspects and self._suspects[0][0] <= oldest_number:
+            _, passed = heappop(self._suspects)
+            if passed.waiter is None and passed in self._numbers:
+                self._remove(passed)
+        if oldest is not None:
+            self._remove(oldest)
+        return oldest
+
+    def _remove(self, receive: Receive) -> None:
+        del self._numbers[receive], self._queues[receive.sender][receive.types][receive]

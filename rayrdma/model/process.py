@@ -565,7 +565,10 @@ class Process(WaitContext):
         operation.complete(response, depth)
 
     def _deliver(self, sender: int, message: Record, depth: int) -> None:
-        """Hand an incoming message to the first waiting `receive` that matches it, or store it in the inbox."""
+        """Hand an incoming message to the first waiting `receive` that matches it, or store it in the inbox.
+
+        The message ends the receives that it passes if nobody awaits them.
+        """
         receivers = self._receivers
         if isinstance(receivers, list):
             position = 0
@@ -587,6 +590,10 @@ class Process(WaitContext):
             arrivals = self._inbox[type(message)] = deque()
         self._arrivals += 1
         arrivals.append((self._arrivals, sender, message, depth))
+
+    def _on_abandoned(self, receive: Receive) -> None:
+        if isinstance(self._receivers, IndexedReceives):
+            self._receivers.suspect(receive)
 
     def _omega_changed(self) -> None:
         """Wake the tasks that wait in `elected` or `deposed`, after Omega's output at this process has changed."""

@@ -117,6 +117,10 @@ class Completion(Generic[T]):
 
     def leave(self, task: Task[Any]) -> None:
         """Unregister ``task``, which no longer waits for this completion."""
+        self.detach()
+
+    def detach(self) -> None:
+        """Drop the waiter, which may be a task or a wait for several completions."""
         self.waiter = None
 
     def waiting_for(self) -> str:
@@ -288,7 +292,7 @@ class First(Completion[Any]):
             self.depth = completion.depth
         if len(self.values) == self.need:
             for member in self.members:  # detach from the members that are still pending
-                member.waiter = None
+                member.detach()
             self.complete(self.values, self.depth)
 
     def waiting_for(self) -> str:

@@ -29,6 +29,10 @@ class WaitContext(Scheduler):
         """Return how many processes appear alive. Used only to explain a blocked run; protocols must not call it."""
 
     @abstractmethod
+    def _on_abandoned(self, receive: Receive) -> None:
+        """Take note that nobody awaits a pending receive any more."""
+
+    @abstractmethod
     def _await_change(self, watch: Watch, change: Change) -> None:
         """Complete ``change`` as soon as the watched memory may have changed since ``watch`` last woke up."""
 
@@ -93,6 +97,11 @@ class Receive(Completion[tuple[int, Any]]):
         self.sender = sender
         self.quorum = quorum
         self.lacking = lacking
+
+    def detach(self) -> None:
+        self.waiter = None
+        if not self.done:
+            self.process._on_abandoned(self)
 
     def waiting_for(self) -> str:
         if self.lacking is not None:
