@@ -21,7 +21,7 @@ import traceback
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Coroutine, Generator, Iterable, Sequence
-from types import TracebackType
+from types import FunctionType, TracebackType
 from typing import Any, Generic, TypeVar
 
 from rayrdma.model.source_location import protocol_source_location
@@ -87,6 +87,17 @@ class Completion(Generic[T]):
     __slots__ = ("depth", "done", "process", "value", "waiter")
 
     value: T
+
+    def __init_subclass__(cls) -> None:
+        """Give a subclass its own copies of the methods that run for every event.
+
+        CPython specializes a function's attribute accesses for one class, and other classes take a slow path.
+        """
+        super().__init_subclass__()
+        for name in "__init__", "complete", "__await__", "park":
+            method = vars(Completion)[name]
+            if getattr(getattr(cls, name), "__code__", None) == method.__code__:  # it is not overridden
+                setattr(cls, name, FunctionType(method.__code__.replace(), method.__globals__))
 
     def __init__(self, process: Scheduler) -> None:
         self.process = process
