@@ -82,7 +82,8 @@ class Peer:
         self.right: list[Transmission[Any, Any]] = []
         self.faulty = False
         self._automaton = Automaton(process, id, protocol)
-        self._consumed = [0] * process.n
+        # The number of the last message from each sender. With a list, a run would take n³ words before it starts.
+        self._consumed: dict[int, int] = {}
         self._peers = peers
         self._acceptable = acceptable
 
@@ -134,7 +135,7 @@ class Peer:
         return True
 
     def _replay_receive(self, event: Received) -> bool:
-        if not (0 <= event.sender < len(self._peers) and event.number > self._consumed[event.sender]):
+        if not (0 <= event.sender < len(self._peers) and event.number > self._consumed.get(event.sender, 0)):
             return False  # the sender does not exist, or the message is a duplicate or out of order
         right = self._peers[event.sender].right
         if event.number > len(right):
