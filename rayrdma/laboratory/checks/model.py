@@ -7,7 +7,7 @@ The memories are replayed here from the model's definition. The code is delibera
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from operator import attrgetter
 from typing import Any, NamedTuple
 
@@ -76,11 +76,22 @@ def replay(observation: Observation) -> list[Effect]:
     return list(_replay(observation))
 
 
+@cached_per_observation
+def _event_types(observation: Observation) -> set[type]:
+    return set(map(type, observation.trace or ()))
+
+
+def _trace_if_it_has(observation: Observation, *kinds: type) -> Sequence[Any]:
+    """Return the trace, or no events if it has none of these types, without which a check would find nothing."""
+    trace = observation.trace or ()
+    return () if _event_types(observation).isdisjoint(kinds) else trace
+
+
 def _replay(observation: Observation) -> Iterator[Effect]:
     regions = {region.name: region for region in observation.regions}
     permissions: dict[tuple[int, str], Permission] = {}
     registers: dict[tuple[int, str, int], Any] = {}
-    for event in observation.trace or ():
+    for event in _trace_if_it_has(observation, TookEffect):
         if type(event) is not TookEffect:
             continue
         process, memory, name, kind = event.process, event.memory, event.region, event.operation
@@ -196,7 +207,7 @@ def one_outstanding_operation(observation: Observation) -> Violation | None:
     """
     outstanding: dict[tuple[int, int], Issued] = {}
     done: dict[tuple[int, int], TookEffect] = {}
-    for event in observation.trace or ():
+    for event in _trace_if_it_has(observation, Issued, TookEffect, Responded):
         if type(event) is Issued:
             key = event.process, event.memory
             if key in outstanding:
@@ -234,7 +245,7 @@ def silent_after_crash(observation: Observation) -> Violation | None:
     """Check that crashed memories and crashed processes take no steps, and paused processes none until resumed."""
     dead_memories: set[int] = set()
     stopped: set[int] = set()
-    for event in observation.trace or ():
+    for event in _trace_if_it_has(observation, Crashed, Paused):
         if type(event) is TookEffect:
             if event.memory in dead_memories:
                 return Violation("silent after crash", f"{_describe(event)} took effect after m{event.memory} crashed")
@@ -255,7 +266,7 @@ def silent_after_crash(observation: Observation) -> Violation | None:
 def links_neither_make_nor_repeat(observation: Observation) -> Violation | None:
     """Check that each received message was sent, and is received only once."""
     in_flight: dict[tuple[int, int], list[Any]] = {}  # lists, because a message may be unhashable
-    for event in observation.trace or ():
+    for event in _trace_if_it_has(observation, Delivered):
         if type(event) is Sent:
             in_flight.setdefault((event.process, event.to), []).append(event.message)
         elif type(event) is Delivered:
