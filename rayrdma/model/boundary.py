@@ -77,6 +77,7 @@ class Boundary:
 
     Attributes:
         crossed_bytes: the total size of the values that it has decoded.
+        last_sent, last_arrived: the latest message if it is immutable, and what `message` would return for it again.
     """
 
     max_nesting = MAX_NESTING
@@ -89,6 +90,8 @@ class Boundary:
         self._value: Any = self
         self._decode: Decode | None = None
         self._arrived: Any = None
+        self.last_sent: Any = self
+        self.last_arrived: Any = None
         # Many processes send equal values, so decode those once. An entry has the decoder, the value as it arrived, and
         # whether that is equal and immutable, so that all may hold the one object.
         self._recent: dict[bytes, tuple[Decode, Any, bool]] = {}
@@ -100,8 +103,6 @@ class Boundary:
         Raises:
             ProtocolError: its type is not declared, or it does not fit that type or the limits.
         """
-        if message is self._value and self._decode is self._decode_message:
-            return self._arrived  # type: ignore[no-any-return]
         if type(message) not in self._messages:
             kind = type(message).__name__
             remedy = f"add it: messages = ({kind}, ...)" if isinstance(message, Record) else "send a rayrdma.Record"
@@ -109,10 +110,12 @@ class Boundary:
                 f"p{process} sends a {kind}, which its protocol does not declare; {remedy} ({caller_location()})"
             )
         try:
-            return self._cross(message, self._decode_message, None)  # type: ignore[no-any-return]
+            arrived: Record = self._cross(message, self._decode_message, None)
         except UNFIT_ERRORS as error:
             why = _explain(error)
             raise ProtocolError(f"p{process} cannot send this {type(message).__name__}: {why}") from None
+        self.last_sent, self.last_arrived = self._value, arrived
+        return arrived
 
     def stored(self, process: int, region: Region, value: Any) -> Any:
         """Return a value as the readers of a region get it. None empties a register of any type.

@@ -105,7 +105,7 @@ class Process(WaitContext):
         self.observed = True  # whether an observer needs the decision of every slot
         self.decision: Value = None
         self.decision_depth = 0
-        self.ready = deque()
+        self.ready = []
         self._outstanding: list[Operation | None] = _table_by_memory(memories)
         self._queued: list[deque[Operation] | None] = _table_by_memory(memories)
         # The messages that have not been received, by type, so that a `receive` does not scan those of other types.
@@ -274,12 +274,15 @@ class Process(WaitContext):
         Raises:
             ProtocolError: there is no such process, or the message does not fit a type that the protocol declares.
         """
-        if self.boundary is not None:
-            if type(to) is not int or not 0 <= to < self.n:
+        if (boundary := self.boundary) is not None:
+            if type(to) is not int or to < 0 or to >= self.n:
                 to = self._party(to, "process", self.n)
-            if (arrived := self.boundary.message(self.id, message)) is None:
+            if message is boundary.last_sent:  # a process usually sends one message many times
+                message = boundary.last_arrived
+            elif (arrived := boundary.message(self.id, message)) is not None:
+                message = arrived
+            else:
                 return
-            message = arrived
         self._send(to, message, self.current.depth + 1)
 
     def broadcast(self, message: Record) -> None:
@@ -312,7 +315,8 @@ class Process(WaitContext):
         if sender is not None and type(sender) is not int:
             sender = self._integer(sender, "a sender")
         receive = Receive(self, types, sender, quorum, lacking)
-        if self._inbox and (arrival := self._take_oldest(types, sender)) is not None:
+        # With many processes, even an empty inbox costs a cache miss, so first ask whether it has ever been used.
+        if self._arrivals and self._inbox and (arrival := self._take_oldest(types, sender)) is not None:
             _, origin, message, depth = arrival
             receive.complete((origin, message), depth)
         else:

@@ -19,7 +19,6 @@ from __future__ import annotations
 import inspect
 import traceback
 from abc import ABC, abstractmethod
-from collections import deque
 from collections.abc import Callable, Coroutine, Generator, Iterable, Sequence
 from types import FunctionType, TracebackType
 from typing import Any, Generic, TypeVar
@@ -61,14 +60,14 @@ class Scheduler(ABC):
     __slots__ = ("current", "id", "ready")
 
     id: int
-    ready: deque[Task[Any]]
+    ready: list[Task[Any]]  # it rarely has more than one, and a deque would take 760 bytes for each process
     current: Task[Any]
 
     def run_ready(self) -> None:
         """Run ready tasks until every task is waiting or finished."""
         ready = self.ready
         while ready:
-            ready.popleft().step()
+            ready.pop(0).step()
 
     def _on_error(self, error: BaseException) -> None:  # noqa: B027
         """Inspect an exception before it is reported as a protocol error.
@@ -111,7 +110,9 @@ class Completion(Generic[T]):
         self.depth = depth
         self.done = True
         waiter = self.waiter
-        if waiter is not None:
+        if type(waiter) is Task:
+            waiter.process.ready.append(waiter)
+        elif waiter is not None:  # it combines several completions
             waiter.wake(self)
 
     def __await__(self) -> Generator[Completion[Any], None, T]:
@@ -161,9 +162,9 @@ class Event(Completion[T]):
     def set(self, value: T) -> None:
         """Complete the event with ``value`` at the calling task's causal depth, and wake all waiters."""
         if not self.done:
-            self.complete(value, self.process.current.depth)
-            for task in self.waiters:
-                task.wake(self)
+            for waiter in self.waiter, *self.waiters:
+                self.waiter = waiter
+                self.complete(value, self.process.current.depth)
 
     def waiting_for(self) -> str:
         return "another task of its own"
@@ -204,9 +205,6 @@ class Task(Completion[T]):
         self.coroutine = coroutine
         self.fenced = False
         self.awaiting: Completion[Any] | None = None
-
-    def wake(self, completion: Completion[Any]) -> None:
-        self.process.ready.append(self)
 
     def step(self) -> None:
         """Run the coroutine until it awaits a pending completion or returns. Do nothing if the task is fenced."""

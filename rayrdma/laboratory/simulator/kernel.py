@@ -120,6 +120,7 @@ class Kernel(Engine):
         self.protocol = protocol
         self.inputs = inputs
         self.instance = instance
+        self.signers = {}
         self._watches: Watches | None = None  # None until a process first waits for a change
         self._copies = Copies()  # the trace and the memories keep the originals, which no process ever holds
         self._delay, self._response_delay = schedule.delay, schedule.answer
@@ -333,8 +334,7 @@ class Kernel(Engine):
 
     def signatures(self) -> dict[int, tuple[int, int]]:
         """Return (signatures made, signatures verified) for each process that used signatures."""
-        used = {process.id: process.__dict__.get("signatures") for process in self.processes}
-        return {id: (kept.made, kept.verified) for id, kept in used.items() if kept is not None}
+        return {id: (kept.made, kept.verified) for id, kept in sorted(self.signers.items())}
 
     def spent(self) -> list[Counts]:
         """Return what each process that is not Byzantine has spent so far."""
@@ -546,7 +546,7 @@ class Kernel(Engine):
         process._respond(operation, self._copy_response(operation, response) if self._copies else response)
         ready = process.ready
         while ready:
-            ready.popleft().step()
+            ready.pop(0).step()
 
     def _delivery(self, sent: tuple[int, int, Record, int]) -> None:
         sender, to, message, depth = sent
@@ -561,7 +561,7 @@ class Kernel(Engine):
         process._deliver(sender, self._copies.of(message) if self._copies else message, depth)
         ready = process.ready
         while ready:
-            ready.popleft().step()
+            ready.pop(0).step()
 
     def _timer(self, timer: tuple[SimulatedProcess, Sleep, int]) -> None:
         process, sleep, depth = timer

@@ -27,6 +27,7 @@ class Engine(VirtualClock, ABC):
 
     Attributes:
         instance: the number of this protocol instance. Signatures cover it.
+        signers: the signatures of each process that has used any.
         fixed_delay: the delay of every message and memory operation's leg, or 0 if the schedule must be asked.
         on_delivery: the handler of a message's arrival. It takes the sender, the receiver, the message and its depth.
         last_message, last_message_bytes: the latest message of any process and its size, because most are sent again.
@@ -35,6 +36,7 @@ class Engine(VirtualClock, ABC):
     __slots__ = ("__dict__", "__weakref__", "fixed_delay", "last_message", "last_message_bytes", "on_delivery")
 
     instance: int
+    signers: dict[int, Signatures]
     fixed_delay: int
     on_delivery: Callable[[tuple[int, int, Record, int]], None]
     last_message: Record | None
@@ -157,7 +159,8 @@ class SimulatedProcess(Process):
         self._kernel.start_timer(self, sleep, duration)
 
     def _make_signatures(self) -> Signatures:
-        return identity(self.id, self.n).signatures(self._kernel.instance)
+        signatures = self._kernel.signers[self.id] = identity(self.id, self.n).signatures(self._kernel.instance)
+        return signatures
 
     def _await_change(self, watch: Watch, change: Change) -> None:
         self._kernel.await_change(self, watch, change)
