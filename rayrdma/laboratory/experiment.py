@@ -64,6 +64,8 @@ MAX_REPLAY_HASH_SEEDS = 3
 """A run is checked with the first hash seed. The others only show whether a replay that differs depends on the seed."""
 _RESILIENCE: WeakKeyDictionary[Topology, dict[float, int]] = WeakKeyDictionary()
 """The partition bound of each graph that has been used. The solver takes seconds, and a sweep runs a graph often."""
+_GRAPHS: WeakKeyDictionary[Topology, Graph] = WeakKeyDictionary()
+"""The latest conversion of each graph, which takes as long as a message to each process."""
 
 
 @dataclass(frozen=True)
@@ -449,7 +451,10 @@ def _complete_graph(n: int) -> Graph:
 
 
 def _graph(protocol: type[Protocol], topology: Topology, timeout: float) -> Graph:
-    return topology.graph(resilience_of(topology, timeout) if protocol.needs_resilience else None)
+    resilience = resilience_of(topology, timeout) if protocol.needs_resilience else None
+    if topology not in _GRAPHS or _GRAPHS[topology].resilience != resilience:
+        _GRAPHS[topology] = topology.graph(resilience)
+    return _GRAPHS[topology]
 
 
 def resilience_of(topology: Topology, timeout: float) -> int:

@@ -80,8 +80,10 @@ class Graph:
         """
         return frozenset(other for process in processes for other in self.closed(process))
 
-    def regions(self, memory: int, regions: Iterable[Region]) -> list[Region]:
+    def regions(self, memory: int, regions: Sequence[Region]) -> list[Region]:
         """Return copies of ``regions`` for one memory, with access limited to its owner and the owner's neighbours."""
+        if not regions:  # a protocol that only sends messages needs no set for each process
+            return []
         reach = frozenset(self.closed(memory))
         return [
             dataclasses.replace(

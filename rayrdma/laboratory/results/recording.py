@@ -29,7 +29,6 @@ from rayrdma.laboratory.simulator.engine import Choices, SimulatedRound, simulat
 from rayrdma.laboratory.simulator.tracing import Readers
 from rayrdma.laboratory.simulator.watchdog import Watchdog
 from rayrdma.model.errors import NotWritten
-from rayrdma.model.graph import reachable_memories
 from rayrdma.model.protocol import tolerated_failures
 
 from .folder import RunFolder
@@ -84,9 +83,8 @@ class Recording:
     def __init__(self, scenario: Scenario, engine: str, storage: Path | str | None, needs_digest: bool = False) -> None:
         self.scenario = scenario
         self.engine = engine
-        pairs = sum(
-            len(reachable_memories(scenario.graph, process, scenario.memories)) for process in range(scenario.n)
-        )
+        graph = scenario.graph
+        pairs = scenario.n * scenario.memories if graph is None else graph.n + sum(map(len, graph.neighbours))
         self.transports: dict[str, int] = {SIMULATED: pairs} if pairs and engine == "sim" else {}
         self.queue_pairs = 0
         self.messages = SIMULATED if engine == "sim" else ""
