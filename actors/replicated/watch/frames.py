@@ -7,6 +7,8 @@ from sys import gettrace, settrace
 from types import FrameType
 from typing import Any
 
+from rayrdma.actors.replicated.watch.events import report_returns
+
 LineHandler = Callable[[FrameType], bool]
 """Is called before each line, until it returns True."""
 
@@ -26,7 +28,7 @@ class FrameWatch:
 
     def add_return_handler(self, frame: FrameType, handler: Callable[[Any], object]) -> None:
         """Add to `on_return`."""
-        self.on_return.setdefault(frame, []).append(handler)
+        self._follow(frame).append(handler)
 
     def add_line_handler(self, frame: FrameType, handler: LineHandler) -> bool:
         """Follow the lines of a frame. Return False if that is impossible, because a debugger or coverage does."""
@@ -35,8 +37,12 @@ class FrameWatch:
         settrace(_ignore)
         frame.f_trace = self._trace
         self._on_line.setdefault(frame, []).append(handler)
-        self.on_return.setdefault(frame, [])
+        self._follow(frame)
         return True
+
+    def _follow(self, frame: FrameType) -> list[Callable[[Any], object]]:
+        report_returns(frame.f_code)
+        return self.on_return.setdefault(frame, [])
 
     def _trace(self, frame: FrameType, event: str, _: Any) -> None:
         if event == "line" and (handlers := self._on_line.get(frame)):

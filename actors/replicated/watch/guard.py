@@ -7,10 +7,11 @@ have happened, or will, on the leader.
 from __future__ import annotations
 
 from collections.abc import Callable
-from sys import gettrace, setprofile, settrace
+from sys import gettrace, settrace
 from types import FrameType
 from typing import Any
 
+from rayrdma.actors.replicated.watch.events import set_hook
 from rayrdma.actors.replicated.watch.hook import ProfileHook
 from rayrdma.replication.coroutines.event_loop.tasks import Discarded
 from rayrdma.replication.serde.collector import without_collections
@@ -38,9 +39,9 @@ class EffectGuard(ProfileHook):
         def install_again(*_: Any) -> None:
             frame.f_trace = caller.f_trace = None
             settrace(tracer)
-            setprofile(self._hook)
+            set_hook(self)
 
-        # Python removes a hook that raises, but a ``finally`` block may follow. A tracer sees the exception before it.
+        # A hook that raises is removed, but a ``finally`` block may follow. A tracer sees the exception before it.
         settrace(lambda *_: None)
         frame.f_trace = caller.f_trace = install_again
         raise Discarded(what)

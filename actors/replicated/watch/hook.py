@@ -15,8 +15,7 @@ from functools import cached_property, partial
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from io import IOBase
 from math import inf
-from operator import call
-from sys import _getframe, getprofile, modules, setprofile, version_info
+from sys import _getframe, call_tracing, modules
 from types import CodeType, FrameType, FunctionType, MethodType, ModuleType
 from typing import Any, TypeVar
 from weakref import WeakSet, ref
@@ -26,8 +25,10 @@ from rayrdma.actors.replicated.code.packages import package_of
 from rayrdma.actors.replicated.determinism.callers import PER_PROCESS_WORK, CallerRule
 from rayrdma.actors.replicated.watch.changes import Changes
 from rayrdma.actors.replicated.watch.closed import ClosedCallTests
+from rayrdma.actors.replicated.watch.events import HOOK_REPLACERS, Hook, event_frame, get_hook, report_returns, set_hook
 from rayrdma.actors.replicated.watch.frames import FrameWatch
 from rayrdma.actors.replicated.watch.known import (
+    INPUTS,
     OUTPUT_PACKAGES,
     STAND_INS,
     Known,
@@ -56,24 +57,13 @@ MAX_CLASSES, MAX_FUNCTIONS = 256, 20_000
 _CALLERS = CallerRule(PER_PROCESS_WORK)
 _QUIET_TYPES = frozenset({str, bytes, list, dict, tuple, int, float, frozenset})
 """All methods of these are known."""
-_CALL: Callable[[Any], object] = call
-_GET_AND_REMOVE = getprofile, partial(setprofile, None)
-"""These are called through ``map``, because the hook gets no events for that."""
 _SETTERS = frozenset(
     {"posix.putenv", "posix.unsetenv", "_locale.setlocale", "torch.set_default_dtype"}
     | {f"numpy.{core}._ufunc_config.seterr" for core in ("core", "_core")}
 )
 """The functions that may change a setting of the process."""
-_INPUTS = {
-    "rayrdma.actors.replicated.determinism.sources.Sources.entropy": "entropy",
-    "rayrdma.actors.replicated.determinism.generators._generator": "entropy",
-    "rayrdma.actors.replicated.determinism.clock.advance_clock": "clock",
-}
-"""The functions through which a method gets values that a replay repeats, but that another call would not get."""
 _WITH_INPUTS: WeakSet[Any] = WeakSet()
-"""The cached functions that hold such a value. A replica that calls one for the first time gets another."""
-_REPLACERS = {"sys.setprofile", *["_lsprof.Profiler.enable"] * (version_info < (3, 12))}
-"""The functions that replace the hook. Later versions of cProfile work beside it."""
+"""The cached functions that hold one of the `INPUTS`. A replica that calls one for the first time gets another."""
 _REPLACED = "the profile hook, which finds changes outside self; use a sampling profiler, such as py-spy"
 _CHANGING_METHOD = re.compile(
     r"(add|append|clear|delete|extend|feed|fit|insert|partial_fit|pop|push|put|remove|reset|set|step|update)([A-Z_].*)?"
@@ -109,7 +99,7 @@ class _Verdicts:
         self.leftovers = Leftovers(cls)
 
 
-class ProfileHook:
+class ProfileHook(Hook):
     """The hook of one leader. It runs on the thread that executes commands."""
 
     _verdicts: _Verdicts
@@ -117,7 +107,6 @@ class ProfileHook:
     def __init__(self, execution: Execution) -> None:
         self._execution = execution
         self._by_class: dict[type, _Verdicts] = {}
-        self._hook = self._on_event
         self._skipped: FrameType | None = None  # the hook ignores all events until this frame returns
         self._importing: list[tuple[Names, FrameType]] = []  # the functions of the command that may load a module
         self._entered: dict[Names, dict[str, frozenset[int]]] = {}  # with the results of `_add_variables`
@@ -139,49 +128,74 @@ class ProfileHook:
             is_closed = verdicts.closed_call_tests[function.__func__]
             if is_closed is not None and is_closed(function.__self__, args):
                 return function(*args)
-        outer, outer_hook = (self._verdicts, self._skipped, self._finished, self._passed), getprofile()
+        # Python sends no events inside a hook or a tracer, from which a finalizer or a debugger's prompt may call.
+        return call_tracing(self._watch, (verdicts, function, args, kwargs))
+
+    def _watch(self, verdicts: _Verdicts, function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
+        outer, outer_hook = (self._verdicts, self._skipped, self._finished, self._passed), get_hook()
         self._verdicts, self._skipped, self._finished, self._passed = verdicts, None, set(), {}
         self._leftovers[verdicts.leftovers] = None
         verdicts.leftovers.begin()
-        setprofile(self._hook)
+        set_hook(self)
         try:
             return function(*args, **kwargs)
         finally:
-            own_hook, _ = map(_CALL, _GET_AND_REMOVE)
-            if own_hook is not self._hook:
+            own_hook = get_hook()
+            set_hook(None)
+            if own_hook is not self:
                 self._flag("loses the profile hook, so that nothing shows what else it does")
             self._verdicts, self._skipped, self._finished, self._passed = outer
-            if outer_hook is not None:  # cProfile's hook is an object that cannot be called
-                setprofile(outer_hook) if callable(outer_hook) else outer_hook.enable()
+            if outer_hook is not None:
+                set_hook(outer_hook)
 
     def _add_class(self, cls: type) -> _Verdicts:
         if len(self._by_class) >= MAX_CLASSES:
             self._by_class.clear()
         return self._by_class.setdefault(cls, _Verdicts(cls))
 
-    def _on_event(self, frame: FrameType, event: str, called: Any) -> None:
-        if event == "call":
-            if self._skipped is None:
-                if self._frames.on_call:
-                    for handler in self._frames.on_call:
-                        self._inspect(handler, frame)
-                code, verdicts = frame.f_code, self._verdicts
-                if self._passed.get(code.co_linetable) is not code:
-                    if (key := id(code)) in verdicts.quiet_code or key in self._finished:
-                        self._passed[code.co_linetable] = code
-                    else:
-                        self._inspect(verdicts.handlers.get(key) or self._learn_function, frame)
-        elif event == "return":
-            if frame is self._skipped:
-                self._skipped = None
-                if self._importing:
-                    self._inspect(self._after_import)
-            if frame in self._frames.on_return:
-                self._inspect(self._frames.leave, frame, called)
-        elif event == "c_call" and self._skipped is None and (kind := type(called.__self__)) not in _QUIET_TYPES:
+    def on_start(self, code: CodeType) -> None:
+        if self._skipped is not None:
+            return
+        if self._frames.on_call:
+            if self._skips_caller(frame := event_frame()):
+                return
+            for handler in self._frames.on_call:
+                self._inspect(handler, frame)
+        if self._passed.get(code.co_linetable) is not code:
             verdicts = self._verdicts
-            if called not in verdicts.quiet_functions and (kind, called.__name__) not in verdicts.quiet_methods:
-                self._inspect(self._on_builtin, frame, called)
+            if (key := id(code)) in verdicts.quiet_code or key in self._finished:
+                self._passed[code.co_linetable] = code
+            elif not self._skips_caller(frame := event_frame()):
+                self._inspect(verdicts.handlers.get(key) or self._learn_function, frame)
+
+    def _skips_caller(self, frame: FrameType) -> bool:
+        """Skip the function of rayrdma for which a frame works, if any. There may have been no event for its start."""
+        caller = frame.f_back
+        while caller is not None:
+            module = caller.f_globals.get("__name__", "")
+            if module == __name__ and caller.f_code.co_name == "_watch":
+                break
+            if _CALLERS.excludes(module):
+                self._skip(caller)
+                return True
+            caller = caller.f_back
+        return False
+
+    def on_return(self, result: Any) -> None:
+        if self._skipped is None and not self._frames.on_return:
+            return
+        if (frame := event_frame()) is self._skipped:
+            self._skipped = None
+            if self._importing:
+                self._inspect(self._after_import)
+        if frame in self._frames.on_return:
+            self._inspect(self._frames.leave, frame, result)
+
+    def on_builtin(self, function: Any) -> None:
+        if self._skipped is None and (kind := type(function.__self__)) not in _QUIET_TYPES:
+            verdicts = self._verdicts
+            if function not in verdicts.quiet_functions and (kind, function.__name__) not in verdicts.quiet_methods:
+                self._inspect(self._judge_builtin, event_frame(), function)
 
     def _inspect(self, handler: Callable[..., object], *args: Any) -> None:
         try:
@@ -214,10 +228,10 @@ class ProfileHook:
         if code.co_name in CREATE_TASK_DEFINITIONS and package_of(str(module)) == "ray":
             return self._on_task_definition
         if _CALLERS.excludes(module):
-            return partial(setattr, self, "_skipped")
+            return self._skip
         if f"{module}.{code.co_qualname}" in _SETTERS:
             return lambda _: self._record().add_settings()
-        if (kind := _INPUTS.get(f"{module}.{code.co_qualname}")) is not None:
+        if (kind := INPUTS.get(f"{module}.{code.co_qualname}")) is not None:
             return lambda _: self._count_input(kind)
         if package := _options_set_by(f"{module}.{code.co_qualname}"):
             return lambda _: self._record().add_options(package)
@@ -249,17 +263,21 @@ class ProfileHook:
     def _is_users(self, frame: FrameType) -> bool:
         return self._verdicts.known.origin(frame.f_globals.get("__name__")) is Origin.USER
 
-    def _on_task_definition(self, frame: FrameType) -> None:
+    def _skip(self, frame: FrameType) -> None:
+        report_returns(frame.f_code)
         self._skipped = frame
+
+    def _on_task_definition(self, frame: FrameType) -> None:
+        self._skip(frame)
         self._frames.add_return_handler(frame, self._verdicts.leftovers.add_task_definition)
 
-    def _on_builtin(self, frame: FrameType, function: Any) -> None:
+    def _judge_builtin(self, frame: FrameType, function: Any) -> None:
         verdicts, owner = self._verdicts, function.__self__
         caller = frame.f_globals.get("__name__", "")
         if str(caller).startswith("rayrdma."):
             return
         name = builtin_name(function)
-        if name in _REPLACERS and self._is_for_method(frame):
+        if name in HOOK_REPLACERS and self._is_for_method(frame):
             self._change = self._change or _REPLACED
         if name in _SETTERS:
             self._record().add_settings()

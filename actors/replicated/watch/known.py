@@ -61,7 +61,15 @@ _QUERIES = tuple(
 STAND_INS = {
     "rayrdma.testing.user_locks.install.<locals>.record": "concurrent.futures.thread.ThreadPoolExecutor.submit",
 }
-"""What a simulation puts in the place of unknown functions. The hook otherwise ignores rayrdma's code."""
+"""What a simulation puts in the place of unknown functions."""
+INPUTS = {
+    "rayrdma.actors.replicated.determinism.sources.Sources.entropy": "entropy",
+    "rayrdma.actors.replicated.determinism.generators._generator": "entropy",
+    "rayrdma.actors.replicated.determinism.clock.advance_clock": "clock",
+}
+"""The functions through which a method gets values that a replay repeats, but that another call would not get."""
+OWN_WATCHED_FUNCTIONS = *STAND_INS, *INPUTS
+"""The hook ignores the rest of rayrdma's code."""
 _STANDARD_MODULES = frozenset(
     """
     abc array ast asyncio binascii bisect blake2 builtins bz2 cmath codecs collections contextvars csv datetime decimal

@@ -14,13 +14,12 @@ import zlib
 from asyncio import _enter_task, _get_running_loop, _leave_task, _set_running_loop, current_task
 from collections.abc import Callable, Sequence
 from itertools import count
-from sys import getprofile, setprofile
 from threading import get_ident
-from types import MethodType
 from typing import Any, Protocol
 
 from greenlet import GreenletExit, getcurrent, greenlet
 
+from rayrdma.actors.replicated.watch.events import get_hook, set_hook
 from rayrdma.model.errors import UsageError
 
 CLOCK_READ_NS = 1_000
@@ -377,9 +376,8 @@ class Kernel:
             raise GreenletExit if self._unwinding else UsageError(ENDED)
         if get_ident() != self.real_thread:
             raise UsageError(FOREIGN_THREAD)
-        fiber, loop = self.current, _get_running_loop()  # asyncio keeps the running loop per real thread
-        # So does Python with the hook that watches a method. That of cProfile is no method, and stays.
-        hook = getprofile() if type(getprofile()) is MethodType else None
+        fiber, loop = self.current, _get_running_loop()  # the running loop is kept per real thread
+        hook = get_hook()  # and so is the hook that watches a method
         if loop is None and hook is None:
             self._hub.switch()
         else:
@@ -388,7 +386,7 @@ class Kernel:
                 _leave_task(loop, task)
             _set_running_loop(None)
             if hook is not None:
-                setprofile(None)
+                set_hook(None)
             try:
                 self._hub.switch()
             finally:
@@ -396,7 +394,7 @@ class Kernel:
                 if loop is not None and task is not None:
                     _enter_task(loop, task)
                 if hook is not None:
-                    setprofile(hook)
+                    set_hook(hook)
         if fiber.interruption is not None:
             error, fiber.interruption = fiber.interruption, None
             raise error

@@ -7,11 +7,15 @@ import ctypes
 import os
 import sys
 from contextlib import contextmanager, suppress
+from types import FunctionType
+from unittest.mock import patch
 
 import pytest
 
 import rayrdma
+from rayrdma.actors.replicated.watch.events import HOOK_REPLACERS, get_hook
 from rayrdma.actors.replicated.watch.hook import ProfileHook
+from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.state_machine.execution import Execution
 from rayrdma.testing import SimulatedCluster
 
@@ -81,6 +85,9 @@ class Worker:
         await asyncio.sleep(0)
         return library.rand()
 
+    def through_rayrdma(self, how):
+        return without_collections(self.act, how)
+
     def profiled(self, how):
         with cProfile.Profile():
             return self.act(how)
@@ -130,10 +137,39 @@ def test_a_tool_changes_no_verdict_and_keeps_working(tool, file):
 
 
 @pytest.mark.versions
+@pytest.mark.parametrize("install", [sys.settrace, sys.setprofile])
+def test_a_call_from_the_prompt_of_a_debugger_is_watched(install, file):
+    verdicts = []
+
+    def prompt(*_):
+        install(None)
+        verdicts.extend(verdict("act", how) for how in ("", file, "keep"))
+
+    install(prompt)
+    Worker()
+    assert verdicts == ["replayed", "flagged", "refused"]
+
+
+@pytest.mark.versions
+def test_what_rayrdma_calls_for_its_own_work_is_not_watched():
+    # Once a hook has skipped a function, that may send events. A copy sends none.
+    unseen = FunctionType(without_collections.__code__.replace(), without_collections.__globals__)
+    with patch.multiple(sys.modules[__name__], seen=[], without_collections=unseen):
+        assert [verdict(method, "keep") for method in ("through_rayrdma", "act")] == ["replayed", "refused"]
+
+
+@pytest.fixture
+def _removed_profiler():
+    yield
+    sys.setprofile(None)
+
+
+@pytest.mark.versions
+@pytest.mark.usefixtures("_removed_profiler")
 @pytest.mark.parametrize("method", ["profiled", "replacing", "replacing_for_a_while"])
 def test_a_method_cannot_hide_a_change_by_replacing_the_hook(method, monkeypatch):
     monkeypatch.setattr(sys.modules[__name__], "seen", [])
-    assert (verdict(method, "keep"), sys.getprofile()) == ("refused", None)
+    assert (verdict(method, "keep"), get_hook()) == ("refused", None)
 
 
 @pytest.mark.versions
@@ -148,12 +184,18 @@ def test_each_step_of_a_coroutine_that_holds_a_client_is_flagged():
 
 
 @pytest.mark.world
-def test_a_method_that_replaces_the_hook_gets_a_remedy():
-    with SimulatedCluster():
+@pytest.mark.versions
+@pytest.mark.usefixtures("_removed_profiler")
+def test_a_method_that_sets_a_profile_function_runs_once_or_gets_a_remedy(file):
+    with SimulatedCluster() as cluster:
         actor = rayrdma.replicated(Worker).remote()
-        with pytest.raises(rayrdma.UsageError, match=r"changes the profile hook, .*; use a sampling profiler"):
-            actor.replacing("")
-        assert actor.act("") == 1
+        if HOOK_REPLACERS:
+            with pytest.raises(rayrdma.UsageError, match=r"changes the profile hook, .*; use a sampling profiler"):
+                actor.replacing(file)
+        else:
+            actor.replacing(file)
+        cluster.kill_leader(actor)
+        assert (actor.act(""), os.fstat(file).st_size) == (1 if HOOK_REPLACERS else 2, 1)
 
 
 @pytest.mark.world

@@ -19,6 +19,7 @@ from tests.actors.replicated.watch import (
     test_bad_input,
     test_cost,
     test_documents,
+    test_guard,
     test_holdings,
     test_hook,
     test_process_values,
@@ -27,7 +28,9 @@ from tests.simulation.mutants.mutant import Mutant
 from tests.simulation.test_execution_rules import install
 
 _cached_queue = queue.Queue()
-PATCHES = read_patches(Path(__file__).with_name("mutants.diff"))
+UNNEEDED = "own_work" if hook.HOOK_REPLACERS else "replaced_hook"
+"""The rule that only the other source of events needs."""
+PATCHES = [patch for patch in read_patches(Path(__file__).with_name("mutants.diff")) if patch.told_by != UNNEEDED]
 flags_each_call = test_process_values.test_a_value_of_the_process_flags_each_call_that_may_keep_it
 
 
@@ -42,8 +45,11 @@ def with_monkeypatch(test, *args):
         test(*args, monkeypatch)
 
 
+undoes_stock = test_holdings.test_so_is_one_of_a_class_attribute_or_a_default
 SCENARIOS = {
     "replaced_hook": lambda: test_bad_input.verdict("replacing", "") == "refused" or pytest.fail("it was accepted"),
+    "inside_a_hook": test_guard.test_a_copy_that_is_discarded_inside_a_hook_has_no_effect,
+    "own_work": test_bad_input.test_what_rayrdma_calls_for_its_own_work_is_not_watched,
     "named_client": lambda: test_bad_input.verdict("draw", "") == "flagged" or pytest.fail("it was replayed"),
     "held_client": test_bad_input.test_each_step_of_a_coroutine_that_holds_a_client_is_flagged,
     "closed_argument": partial(test_cost.test_a_similar_method_that_reaches_other_code_is_watched, "argument"),
@@ -55,6 +61,10 @@ SCENARIOS = {
     "nested_alias": partial(
         with_monkeypatch, test_holdings.test_a_change_through_a_nested_alias_is_undone, "by_default"
     ),
+    "moved_alias": test_holdings.test_so_is_one_through_an_alias_that_another_method_has_moved,
+    "alias_of_an_attribute": partial(undoes_stock, test_holdings.Stocked.by_self, "Stocked.STOCK"),
+    "alias_of_a_default": partial(undoes_stock, test_holdings.DefaultStock.by_default, "the default"),
+    "alias_from_a_factory": partial(undoes_stock, test_holdings.CopiedStock.by_copy, "the default"),
     "library_model": partial(with_monkeypatch, test_documents.test_only_a_change_is_refused, "model", 3),
     "library_document": partial(with_monkeypatch, test_documents.test_only_a_change_is_refused, "image", 3),
     "other_variable": partial(
@@ -71,12 +81,14 @@ SCENARIOS = {
 def _new_variables():
     """Give the idioms their first values, and discard what a mutant lets them change."""
     importlib.reload(outside_idioms)
+    importlib.reload(test_holdings)  # the analysis of a class is cached
     limit = csv.field_size_limit()
     with np.errstate(**np.geterr()):
         yield
     csv.field_size_limit(limit)
     vars(outside_idioms).pop("number_1", None)
     importlib.reload(outside_idioms)
+    importlib.reload(test_holdings)
 
 
 @pytest.mark.usefixtures("_new_variables")
