@@ -7,7 +7,8 @@ which rayrdma repeats a user's protocol. The two simulators take turns, so that 
 processes, rayrdma has an actor for each, as plain Ray has. Plain Ray cannot start the larger systems, and runs fewer
 repeats of the small ones, because it is so much slower.
 
-Each figure is the median of three runs. Only the figures within a row are comparable.
+A live figure is the median of three runs, and a simulated one of nine. The host's speed drifts, so the ratio to SimPy
+is the median of the nine pairs' ratios. Only the figures within a row are comparable.
 """
 
 import argparse
@@ -24,7 +25,7 @@ from benchmarks.laboratory import on_asyncio, on_ray, on_rayrdma, on_simpy
 from benchmarks.laboratory.workloads import Workload
 from benchmarks.tables import line, table
 
-RUNS = 3
+SIMULATED_RUNS, LIVE_RUNS = 9, 3
 SIMULATED = (
     Workload("ring", 100, 2000),
     Workload("rounds", 300, 3),
@@ -65,14 +66,13 @@ def rate(workload, seconds):
     return workload.operations / median(seconds) / 1000
 
 
-def simulated_row(workload, runs=RUNS):
+def simulated_row(workload, runs=SIMULATED_RUNS):
     _ = workload.neighbours  # builds the graph
     times = [[cpu_seconds_of(each.simulate, workload) for each in (on_rayrdma, on_simpy)] for _ in range(runs)]
-    ours, simpy = (rate(workload, seconds) for seconds in zip(*times, strict=True))
-    return workload.label, ours, ours / simpy
+    return workload.label, rate(workload, [ours for ours, _ in times]), median(simpy / ours for ours, simpy in times)
 
 
-def live_row(workload, runs=RUNS):
+def live_row(workload, runs=LIVE_RUNS):
     ours, tasks = (rate(workload, each.time_runs(workload, runs)) for each in (on_rayrdma, on_asyncio))
     if workload.n > MAX_PLAIN_ACTORS:
         return workload.label, ours, "", ours / tasks
