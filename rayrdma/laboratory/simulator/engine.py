@@ -51,6 +51,7 @@ class Choices(msgspec.Struct, frozen=True, omit_defaults=True):
         events: the maximum number of events in the round.
         holds_starts: whether a pause also holds back the first step and a restart. Files up to 0.5.0 lack this field.
         shortage: why the memory budget ended the round, if it did. The replay then has no verdict either.
+        drains_starts: whether the tasks that a first step makes ready run at once. Files up to 0.5.0 lack this field.
     """
 
     delays: list[int]
@@ -61,6 +62,7 @@ class Choices(msgspec.Struct, frozen=True, omit_defaults=True):
     events: int = EVENT_LIMIT
     holds_starts: bool = False
     shortage: str = ""
+    drains_starts: bool = False
 
     def schedule(self) -> Schedule:
         if self.order is not None:
@@ -181,6 +183,7 @@ class _Round:
         kind = Stepper if replayed is not None and replayed.order is not None else Kernel
         kernel = create_kernel(kind, scenario, self._schedule, round, world, metered=self._budget.metered)
         kernel.holds_starts = has_pauses(scenario) if replayed is None else replayed.holds_starts
+        kernel.drains_starts = replayed is None or replayed.drains_starts
         keeper = TraceKeeper(kernel, self._readers, scenario.faults)
         on_start()
         with self._discarding(kernel), kernel.shared_state.guard(), Watchdog(), closing(kernel):
@@ -221,7 +224,14 @@ class _Round:
         if not kernel.quiescent:  # a replay stops at the same event
             limit = kernel.events
         omega = list(recorder.leaderships()), recorder.stabilises, recorder.detection
-        return Choices(recorder.delays, *omega, events=limit, holds_starts=kernel.holds_starts, shortage=self._shortage)
+        return Choices(
+            recorder.delays,
+            *omega,
+            events=limit,
+            holds_starts=kernel.holds_starts,
+            shortage=self._shortage,
+            drains_starts=kernel.drains_starts,
+        )
 
     def _supervisor(self, kernel: Kernel, keeper: TraceKeeper) -> Callable[[], bool]:
         """Return the function that the kernel asks every few events whether to continue."""

@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from heapq import heappop
 from typing import Any
 
@@ -82,6 +82,8 @@ class Kernel(Engine):
     Attributes:
         holds_starts: whether a pause also holds back the first step and a restart. In replay files up to 0.5.0, the
             first step precedes the pause, and the restart is skipped.
+        drains_starts: whether the tasks that a first step makes ready run at once, as after any event. In replay files
+            up to 0.5.0, they wait for the process's next event.
         asks_after_each_event: whether `run` asks its caller more often than after each batch.
     """
 
@@ -91,6 +93,7 @@ class Kernel(Engine):
     )  # fmt: skip
 
     holds_starts = True
+    drains_starts = True
 
     def __init__(
         self,
@@ -237,9 +240,15 @@ class Kernel(Engine):
     def _start(self, process: SimulatedProcess) -> None:
         id, value = process.id, self.inputs[process.id]
         main = self._behaviours[id].run(value) if process.byzantine else self._protocols[id].propose(value)
-        self._started[id] = process.start(main)
+        self._take_first_step(process, main)
         if self.shared_state.is_sampling:  # all first steps are one event
             self.shared_state.sample()
+
+    def _take_first_step(self, process: SimulatedProcess, main: Coroutine[Any, None, Any]) -> None:
+        """Start the process's main task, and run the tasks that it makes ready, which no event may ever wake."""
+        self._started[process.id] = process.start(main)
+        if self.drains_starts:
+            process.run_ready()
 
     def close(self) -> None:
         """Stop the coroutines of processes that are still waiting.
@@ -458,7 +467,7 @@ class Kernel(Engine):
         if self.trace is not None:
             self.trace.append(Restarted(self.now, process.id, len(process.stable.written)))
         protocol = self._protocols[process.id] = create_protocol(self.protocol, process)
-        self._started[process.id] = process.start(protocol.propose(self.inputs[process.id]))
+        self._take_first_step(process, protocol.propose(self.inputs[process.id]))
 
     def _effect(self, operation: Operation) -> None:
         memory = operation.memory

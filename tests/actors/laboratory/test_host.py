@@ -35,6 +35,7 @@ from rayrdma.protocols.dissemination import Decision as Word
 from rayrdma.transports import links
 from tests.actors.laboratory.hosts import await_finish, decisions, hosts_of, run_round
 from tests.actors.leftovers import wait_for
+from tests.laboratory.simulator.test_first_step import wake_a_child_after_a_restart
 from tests.protocols.graphs.runs import ring
 
 HALVES = [0, 1], [2, 3]
@@ -340,6 +341,11 @@ def test_a_restart_hits_one_process_of_a_host():
         return process.restarts
 
     assert decisions(scenario_of(count_lives, faults=[Restart(0, 0.01)]), *HALVES) == {0: 1, 1: 0, 2: 0, 3: 0}
+
+
+def test_a_task_that_the_first_step_makes_ready_needs_no_event():
+    scenario = scenario_of(wake_a_child_after_a_restart, faults=[Restart(0, 0.01)])
+    assert decisions(scenario, *HALVES) == dict.fromkeys(range(4), "v0")
 
 
 def test_a_crash_cuts_a_broadcast_short():

@@ -220,6 +220,7 @@ class Case:
             order=list(choices),
             events=self.events,
             holds_starts=has_pauses(self.scenario),
+            drains_starts=True,
         )
 
 

@@ -108,7 +108,7 @@ def replay_first_round(
     """
     stepper, follow = create_kernel(Stepper, scenario, choices.schedule()), ReplayChoices(choices.order or ())
     trace, lines = stepper.trace or [], _Lines()
-    stepper.trace, stepper.holds_starts = trace, choices.holds_starts
+    stepper.trace, stepper.holds_starts, stepper.drains_starts = trace, choices.holds_starts, choices.drains_starts
     coming = HandledEvent(None, 0, 0, 0)
 
     def choose(pending: Sequence[Entry]) -> int:

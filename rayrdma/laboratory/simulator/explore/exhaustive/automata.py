@@ -225,10 +225,12 @@ class ProcessAutomaton:
     def _begin(self, process: LocalProcess) -> Any:
         value, protocol = self._scenario.inputs[self._id], self._scenario.protocol
         if self._byzantine is None:
-            return process.start(create_protocol(protocol, process).propose(value))
-        return process.start(
-            self._byzantine(process, protocol, CollusionPlan([self._id], seed_of(self._scenario))).run(value)
-        )
+            main = create_protocol(protocol, process).propose(value)
+        else:
+            main = self._byzantine(process, protocol, CollusionPlan([self._id], seed_of(self._scenario))).run(value)
+        task = process.start(main)
+        process.run_ready()
+        return task
 
     def _describe(
         self, process: LocalProcess, main: Any, history: tuple[Input, ...], dead: frozenset[int]
