@@ -31,6 +31,7 @@ from rayrdma.laboratory.results.result import BLOCKED, DECIDED, VIOLATED
 from rayrdma.laboratory.results.verdict import judge
 from rayrdma.laboratory.simulator.engine import simulate
 from rayrdma.laboratory.simulator.schedule import Schedule
+from rayrdma.laboratory.simulator.tracing import Readers
 from rayrdma.model.graph import Graph
 from rayrdma.model.process import Process
 from rayrdma.model.protocol import Failures, Protocol
@@ -333,7 +334,7 @@ def measure(bound: Bound, seeds: Sequence[int], progress: Callable[[], None] = l
     first_failure: tuple[int, str, str, list[str]] | None = None
     for seed in seeds:
         scenario = bound.scenario(seed)
-        simulated = next(simulate(scenario, by=bound.schedule_of(seed)))
+        simulated = next(simulate(scenario, by=bound.schedule_of(seed), readers=Readers(choices=False)))
         observation: Observation = simulated.observation
         checked = run_checks(observation)
         violations = [each.violation for each in checked if each.violation is not None]
