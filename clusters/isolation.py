@@ -14,7 +14,7 @@ import signal
 import subprocess
 import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager, suppress
 from multiprocessing.connection import Connection, Pipe
 from typing import Any, TypeVar, cast
@@ -46,12 +46,17 @@ class Cancelled(Exception):
     """The result of a call is no longer needed."""
 
 
+class WorkerOutdated(Exception):
+    """Raised by a call that finds its worker unfit for it. The worker is killed, and a new one gets the call."""
+
+
 def call_isolated(
     function: Callable[[], T],
     cancelled: threading.Event | None = None,
     timeout: float | None = None,
     *,
     hash_seed: int = 0,
+    group: Hashable = None,
     is_fresh: bool = False,
 ) -> T:
     """Return ``function()``, computed in a worker process, or raise its exception. Its warnings are discarded.
@@ -61,6 +66,7 @@ def call_isolated(
         cancelled: an event with which another thread ends the call. The main thread needs none for Ctrl-C.
         timeout: the seconds that the call may take, after the worker has started and imported the function.
         hash_seed: the worker's ``PYTHONHASHSEED``, which fixes the order of its sets.
+        group: only calls of an equal group share a worker.
         is_fresh: whether the worker must be a new one, which has imported nothing for an earlier call.
     Raises:
         TimedOut: the call took longer.
@@ -68,7 +74,7 @@ def call_isolated(
         Cancelled: ``cancelled`` was set.
     """
     try:
-        worker = (None if is_fresh else _idle.take(hash_seed)) or _Worker(hash_seed)
+        worker = (None if is_fresh else _idle.take((hash_seed, group))) or _Worker(hash_seed, group)
     except OSError as error:
         raise WorkerCrashed(f"its process could not start: {error.strerror}") from error
     try:
@@ -76,6 +82,9 @@ def call_isolated(
     except BaseException:
         worker.kill()
         raise
+    if isinstance(failure, WorkerOutdated) and not is_fresh:
+        worker.kill()
+        return call_isolated(function, cancelled, timeout, hash_seed=hash_seed, group=group, is_fresh=True)
     _idle.keep(worker)
     if failure is not None:
         raise failure
@@ -83,12 +92,12 @@ def call_isolated(
 
 
 @contextmanager
-def keeping_idle_worker(hash_seed: int, max_bytes: int) -> Iterator[None]:
+def keeping_idle_worker(hash_seed: int, max_bytes: int, group: Hashable = None) -> Iterator[None]:
     """Keep an idle worker, if there is one, for a call that follows the block, however long that takes.
 
     A worker that has grown beyond ``max_bytes`` is not kept, because the block may need its memory.
     """
-    worker = _idle.take(hash_seed, max_bytes)
+    worker = _idle.take((hash_seed, group), max_bytes)
     try:
         yield
     finally:
@@ -130,8 +139,8 @@ def _untimed() -> Iterator[None]:
 class _Worker:
     """A process that executes one call at a time, and does not outlive its parent."""
 
-    def __init__(self, hash_seed: int) -> None:
-        self.hash_seed = hash_seed
+    def __init__(self, hash_seed: int, group: Hashable) -> None:
+        self.key = hash_seed, group
         self._connection, remote = Pipe()
         watched, self._lifeline = Pipe(duplex=False)
         options = ["-B"] if sys.dont_write_bytecode else []
@@ -193,9 +202,9 @@ class _IdleWorkers:
         self._lock = InterruptSafe(threading.Lock())
         self._timers: dict[_Worker, threading.Timer] = {}
 
-    def take(self, hash_seed: int | None = None, max_bytes: int | None = None) -> _Worker | None:
+    def take(self, key: tuple[int, Hashable] | None = None, max_bytes: int | None = None) -> _Worker | None:
         with self._lock:
-            for worker in [each for each in reversed(self._timers) if hash_seed in (None, each.hash_seed)]:
+            for worker in [each for each in reversed(self._timers) if key in (None, each.key)]:
                 if max_bytes is not None and private_bytes(worker.process.pid) > max_bytes:
                     continue
                 self._timers.pop(worker).cancel()

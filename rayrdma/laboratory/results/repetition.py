@@ -2,6 +2,9 @@
 
 Python seeds the hashes of strings anew in each process, and with them the order of a set. A second run in the same
 process cannot show that a protocol depends on this order, so a worker process with a fixed *hash seed* repeats the run.
+
+That worker is kept for the next run, as long as a new one would load the same files: it is replaced when the working
+directory, the search path or one of the user's files that it has read has changed.
 """
 
 from __future__ import annotations
@@ -11,18 +14,19 @@ import io
 import os
 import pickle
 import sys
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Hashable, Iterator
 from contextlib import AbstractContextManager, contextmanager, redirect_stderr, redirect_stdout
 from functools import partial
 from typing import Any, TypeVar
-from weakref import WeakSet
+from weakref import WeakKeyDictionary
 
 from rayrdma.clusters.capacity import NotEnoughMemory, require_bytes
-from rayrdma.clusters.isolation import WorkerCrashed, call_isolated, keeping_idle_worker
+from rayrdma.clusters.isolation import WorkerCrashed, WorkerOutdated, call_isolated, keeping_idle_worker
 from rayrdma.laboratory.faults.behaviour import Behaviour
 from rayrdma.laboratory.faults.byzantine import resolve_behaviour
 from rayrdma.laboratory.inputs.reference import reference_to, resolve
 from rayrdma.laboratory.simulator.determinism import TraceLines, check_deterministic, check_hash_independent
+from rayrdma.laboratory.used_files import Digests, have_changed, used_files, watching_files
 from rayrdma.laboratory.user_files import is_loaded_by_reference
 from rayrdma.model.errors import NotGivingWay, RayrdmaError, UsageError
 from rayrdma.model.protocol import Protocol
@@ -35,8 +39,11 @@ HASH_SEEDS = range(8)
 WORKER_BYTES = 128 * 2**20
 """What a worker takes before the budget of its run applies: an interpreter, its imports and a negligible run."""
 
-_UNCOPYABLE: WeakSet[type[Protocol]] = WeakSet()
-"""The protocols that no worker runs as this process does, for a reason other than the hash seed."""
+_UNCOPYABLE: WeakKeyDictionary[type[Protocol], Digests] = WeakKeyDictionary()
+"""The protocols that no worker runs as this process does, for a reason other than the hash seed.
+
+Each has the files that the worker had read, because an edit may remove that reason.
+"""
 _is_repeating = False
 
 
@@ -69,21 +76,24 @@ def check_repeatable(
     if lines is None:
         with _silenced():
             lines = run()
-    copy = _pickle(run, classes) if _can_start_workers() and protocol not in _UNCOPYABLE else None
+    copy = _pickle(run, classes) if _can_start_workers() and not _is_uncopyable(protocol) else None
     if copy is not None:
         require_bytes(WORKER_BYTES, "a second Python process")
-    is_confirmed = copy is not None and _confirms(copy, lines)
+    digest, files = (None, {}) if copy is None else _repeat_in_kept_worker(copy)
+    is_confirmed = digest is not None and digest == _digest(lines)
     # Only a second run in the same process shows the state that the first one has left behind.
     if not (is_confirmed and is_long):
         with _silenced():
             check_deterministic(protocol, seed, lines, run())
     if copy is not None and not is_confirmed:
-        _compare_hash_seeds(copy, lines, protocol, seed)
+        lines_in_worker = _compare_hash_seeds(copy, protocol, seed)
+        if lines_in_worker != lines:  # so that a loop over many runs pays for these processes only once
+            _UNCOPYABLE[protocol] = files
 
 
 def keeping_worker() -> AbstractContextManager[None]:
     """Return a context for a first run, in which the worker of an earlier check waits for `check_repeatable`."""
-    return keeping_idle_worker(_other_hash_seed(), WORKER_BYTES)
+    return keeping_idle_worker(_other_hash_seed(), WORKER_BYTES, _worker_group())
 
 
 def in_new_processes(call: Callable[[], T]) -> Iterator[T]:
@@ -104,19 +114,32 @@ def _other_hash_seed() -> int:
     return second if os.environ.get("PYTHONHASHSEED") == str(first) else first
 
 
-def _confirms(copy: bytes, lines: TraceLines) -> bool:
-    """Return whether a worker with another hash seed gives the same lines."""
+def _worker_group() -> Hashable:
+    """Return what decides which file an import finds.
+
+    Having a group also keeps out the workers of other calls, which import the user's files without recording them.
+    """
+    return os.getcwd(), *dict.fromkeys(map(str, sys.path))  # a notebook cell may add its folder each time it runs
+
+
+def _is_uncopyable(protocol: type[Protocol]) -> bool:
+    return protocol in _UNCOPYABLE and not have_changed(_UNCOPYABLE[protocol])
+
+
+def _repeat_in_kept_worker(copy: bytes) -> tuple[bytes | None, Digests]:
+    """Return the digest of the lines under another hash seed, or None if there are none, and the files read."""
+    call = _like_here(partial(_digest_of_copy, copy))
     try:
-        return call_isolated(_like_here(partial(_digest_of_copy, copy)), hash_seed=_other_hash_seed()) == _digest(lines)
+        return call_isolated(call, hash_seed=_other_hash_seed(), group=_worker_group())
     except WorkerCrashed:
-        return False
+        return None, {}
 
 
-def _compare_hash_seeds(copy: bytes, lines: TraceLines, protocol: type[Protocol], seed: int) -> None:
+def _compare_hash_seeds(copy: bytes, protocol: type[Protocol], seed: int) -> TraceLines | None:
     """Raise ProtocolError if new processes that differ only in their hash seed give different lines.
 
-    A difference from this process alone proves nothing. A notebook may have changed a module that a worker imports
-    anew, and a worker that was kept for reuse may have an older version of a file.
+    Otherwise return their lines, or None if they cannot run the copy. A difference from this process alone proves
+    nothing, because a notebook may have changed a module that a worker imports anew.
     """
     runs = in_new_processes(partial(_lines_of_copy, copy))
     try:
@@ -124,9 +147,8 @@ def _compare_hash_seeds(copy: bytes, lines: TraceLines, protocol: type[Protocol]
             for other in filter(None, runs):
                 check_hash_independent(protocol, seed, first, other)
     except WorkerCrashed:
-        first = None
-    if first != lines:  # so that a loop over many runs pays for these processes only once
-        _UNCOPYABLE.add(protocol)
+        return None
+    return first
 
 
 def _pickle(run: Callable[[], TraceLines], classes: Classes) -> bytes | None:
@@ -189,9 +211,13 @@ def _lines_of_copy(copy: bytes) -> TraceLines | None:
     return lines
 
 
-def _digest_of_copy(copy: bytes) -> bytes | None:
-    lines = _lines_of_copy(copy)
-    return None if lines is None else _digest(lines)
+def _digest_of_copy(copy: bytes) -> tuple[bytes | None, Digests]:
+    # Python imports a module only once, so after an edit this worker would confirm the run with the old code.
+    if have_changed(used_files()):
+        raise WorkerOutdated
+    with watching_files():
+        lines = _lines_of_copy(copy)
+    return None if lines is None else _digest(lines), used_files()
 
 
 def _digest(lines: TraceLines) -> bytes:
