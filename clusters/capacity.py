@@ -7,6 +7,10 @@ from __future__ import annotations
 
 import math
 import os
+import resource
+import sys
+from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 from rayrdma.clusters import cgroups
@@ -33,6 +37,17 @@ def bytes_available(usable_share: float = 1.0) -> int:
     """
     limits = [(_host_available_bytes(), _host_total_bytes()), *cgroups.memory_limits()]
     return max(0, min(free - int(total * (1 - usable_share)) for free, total in limits))
+
+
+def bytes_below_ulimit(pid: int | str = "self") -> int:
+    """Return how much a process that has the limits of this one can still grow. Those apply to each process alone."""
+    free = sys.maxsize
+    for kind, field in (resource.RLIMIT_AS, 0), (resource.RLIMIT_DATA, 5):
+        if (cap := resource.getrlimit(kind)[0]) != resource.RLIM_INFINITY:
+            with suppress(OSError):  # macOS has no /proc
+                pages = int(Path(f"/proc/{pid}/statm").read_text(encoding="ascii").split()[field])
+                free = min(free, cap - pages * resource.getpagesize())
+    return free
 
 
 def private_bytes(pid: int | str = "self") -> int:
@@ -69,9 +84,23 @@ def require_bytes(needed: int, what: str) -> None:
     """
     available = bytes_available()
     if needed > available:
-        raise NotEnoughMemory(
-            f"{what} would take about {format_byte_count(needed)}, but only {format_byte_count(available)} are free"
-        )
+        raise NotEnoughMemory(_describe_shortage(needed, available, what))
+
+
+def require_own_bytes(needed: int, what: str, remedy: Callable[[float], str] | None = None) -> None:
+    """Like `require_bytes`, for memory that this process allocates itself, so that ``ulimit -v`` and ``-d`` count.
+
+    Args:
+        remedy: returns the end of the message, given the share of ``needed`` that is available.
+    """
+    available = max(0, min(bytes_available(), bytes_below_ulimit()))
+    if needed > available:
+        advice = "" if remedy is None else f"; {remedy(available / needed)}"
+        raise NotEnoughMemory(_describe_shortage(needed, available, what) + advice)
+
+
+def _describe_shortage(needed: int, available: int, what: str) -> str:
+    return f"{what} would take about {format_byte_count(needed)}, but only {format_byte_count(available)} are free"
 
 
 def format_byte_count(count: int) -> str:

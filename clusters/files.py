@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from rayrdma.clusters.capacity import BYTES_PER_NODE, require_bytes
+from rayrdma.clusters.capacity import BYTES_PER_NODE, require_own_bytes
 from rayrdma.clusters.parsed_graph import ParsedGraph
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import MALFORMED_DATA_ERRORS
@@ -124,7 +124,7 @@ def _read_graph6(text: str, file: Path) -> ParsedGraph:
         )
     if data[0] == ":":  # a tiny sparse6 file can declare a huge graph, whereas a graph6 file grows with its graph
         n, _ = data_to_n([ord(letter) - 63 for letter in data[1:]])
-        require_bytes(BYTES_PER_NODE * n, f"the graph in {file}")
+        require_own_bytes(BYTES_PER_NODE * n, f"the graph in {file}")
     try:
         graph = nx.from_sparse6_bytes(data.encode()) if data[0] == ":" else nx.from_graph6_bytes(data.encode())
     except (nx.NetworkXError, IndexError) as error:

@@ -14,7 +14,7 @@ from itertools import pairwise
 import numpy as np
 import numpy.typing as npt
 
-from rayrdma.clusters.capacity import require_bytes
+from rayrdma.clusters.capacity import require_own_bytes
 from rayrdma.model.errors import UsageError
 
 from .regular import random_regular_edges
@@ -24,6 +24,8 @@ Edges = tuple[int, npt.NDArray[np.int32]]
 BYTES_PER_EDGE = 80
 """Peak memory per edge while a `Topology` is built: the pair, a key for each direction, and the sort of the keys."""
 BYTES_PER_PROCESS = 32
+SUGGESTED_SHARE = 0.9
+"""The share of the free memory that a suggested size takes, so that it still fits a moment later."""
 MAX_GRAPH_PROCESSES = 2**31 - 1
 """The maximum graph size, chosen so that a process id fits in a signed 32-bit integer."""
 
@@ -31,7 +33,7 @@ MAX_GRAPH_PROCESSES = 2**31 - 1
 def complete(processes: int) -> Edges:
     """Generate the complete graph, in which every two processes share memory (the talk's "RDMA Full")."""
     n = _check_min_processes(1, processes, "a complete graph")
-    _check_graph_fits(n, n * (n - 1) // 2)
+    _check_graph_fits(n, n * (n - 1) // 2, is_dense=True)
     return n, _clique(n)
 
 
@@ -162,7 +164,7 @@ def paley(processes: int) -> Edges:
             f"the size of a Paley graph must be a prime of the form 4k + 1, such as {_nearest_valid(q, fits)}, "
             f"not {q}: other sizes give directed edges"
         )
-    _check_graph_fits(q, q * (q - 1) // 4)
+    _check_graph_fits(q, q * (q - 1) // 4, is_dense=True)
     squares = np.unique(np.arange(1, q, dtype=np.int64) ** 2 % q)
     return circulant(q, squares[squares <= q // 2].tolist())
 
@@ -244,10 +246,19 @@ def _check_min_processes(minimum: int, processes: int, what: str) -> int:
     return processes
 
 
-def _check_graph_fits(n: int, edges: int) -> None:
+def _check_graph_fits(n: int, edges: int, is_dense: bool = False) -> None:
+    """Refuse a graph that is too large, with a size that would fit. A dense graph's edges grow as n squared."""
+
+    def suggest_size(free_share: float) -> str:
+        share = SUGGESTED_SHARE * free_share
+        size = int(n * (math.sqrt(share) if is_dense else share))
+        size -= size % 10 ** max(0, len(str(size)) - 2)  # two significant digits
+        return f"about {size:,} processes would fit" if size > 1 else "free some memory"
+
     if n > MAX_GRAPH_PROCESSES:
         raise UsageError(f"{n:,} processes are too many: the maximum is {MAX_GRAPH_PROCESSES:,}")
-    require_bytes(n * BYTES_PER_PROCESS + edges * BYTES_PER_EDGE, f"a graph of {n:,} processes and {edges:,} edges")
+    needed = n * BYTES_PER_PROCESS + edges * BYTES_PER_EDGE
+    require_own_bytes(needed, f"a graph of {n:,} processes and {edges:,} edges", suggest_size)
 
 
 def _is_prime(number: int) -> bool:

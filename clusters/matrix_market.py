@@ -13,7 +13,7 @@ import numpy.typing as npt
 
 from rayrdma.model.errors import UsageError
 
-from .capacity import BYTES_PER_NODE, require_bytes
+from .capacity import BYTES_PER_NODE, require_own_bytes
 from .isolation import WorkerCrashed, call_isolated
 from .parsed_graph import ParsedGraph
 
@@ -82,7 +82,7 @@ def _parse(content: bytes, file: Path) -> tuple[int, npt.NDArray[np.int64], int]
                 f"the matrix in {file} is not square: it has {n:,} rows and {width:,} columns; "
                 "save an adjacency matrix, with one row and one column for each node"
             )
-        require_bytes(BYTES_PER_NODE * (n + count), f"the matrix in {file}")
+        require_own_bytes(BYTES_PER_NODE * (n + count), f"the matrix in {file}")
         if layout == "array" and symmetry != "general":
             _check_triangle(content, n - 1 if symmetry == "skew-symmetric" else n, file)
         matrix = coo_array(mmread(io.BytesIO(content)))

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from rayrdma.clusters.capacity import BYTES_PER_NODE, require_bytes
+from rayrdma.clusters.capacity import BYTES_PER_NODE, require_own_bytes
 from rayrdma.clusters.parsed_graph import ParsedGraph
 from rayrdma.model.errors import UsageError
 
@@ -80,7 +80,7 @@ def _read_vertices(section: _Section, graph: ParsedGraph) -> int:
     if graph.names or not counts or (counts[2] and int(counts[2]) >= int(counts[1])):
         raise UsageError(f"{graph.where(section.line)} is malformed or repeated; write one line like '*Vertices 5'")
     n = int(counts[1])
-    require_bytes(BYTES_PER_NODE * n, f"the network in {graph.source}")
+    require_own_bytes(BYTES_PER_NODE * n, f"the network in {graph.source}")
     graph.names = {str(vertex): str(vertex) for vertex in range(1, n + 1)}
     labels: dict[str, str] = {}
     for line, content in section.rows:

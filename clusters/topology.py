@@ -19,7 +19,7 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from rayrdma.clusters.capacity import require_bytes
+from rayrdma.clusters.capacity import require_own_bytes
 from rayrdma.clusters.parsed_graph import ParsedGraph
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import UsageError
@@ -290,5 +290,5 @@ def _from_file(file: Path, columns: Sequence[str] | None) -> Topology:
     if columns is not None and (isinstance(columns, str) or len(columns) != 2 or len({*map(str.lower, columns)}) != 2):
         raise UsageError(f"columns must be two different names, such as source and target, not {columns!r}")
     parsed = read_graph(file, columns or ())
-    require_bytes(BYTES_PER_EDGE * len(parsed.edges), f"the graph in {file}")
+    require_own_bytes(BYTES_PER_EDGE * len(parsed.edges), f"the graph in {file}")
     return Topology._from_parsed(parsed)

@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import hashlib
+import resource
 import subprocess
 import sys
 from pathlib import Path
@@ -188,7 +189,18 @@ def test_a_graph_too_large_for_the_memory_is_refused_with_the_estimate(monkeypat
         make_topology("complete", processes=100_000)
     assert str(error.value) == (
         "a graph of 100,000 processes and 4,999,950,000 edges would take about 372.5 GiB, but only 3.0 GiB are free"
+        "; about 8,500 processes would fit"
     )
+
+
+def test_a_graph_beyond_a_ulimit_is_refused_with_a_size_that_fits(monkeypatch: pytest.MonkeyPatch) -> None:
+    size = int(Path("/proc/self/statm").read_text().split()[0]) * resource.getpagesize()
+    caps = {resource.RLIMIT_AS: size + 20 * 2**20}
+    monkeypatch.setattr(resource, "getrlimit", lambda kind: (caps.get(kind, resource.RLIM_INFINITY),) * 2)
+    with pytest.raises(capacity.NotEnoughMemory, match=r"are free; about [\d,]+ processes would fit$") as error:
+        make_topology("random-regular", processes=300_000, degree=8)
+    fitting = int(str(error.value).split()[-4].replace(",", ""))
+    assert make_topology("random-regular", processes=fitting, degree=8).n > 30_000
 
 
 @pytest.mark.slow
