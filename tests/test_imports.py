@@ -186,6 +186,7 @@ def test_what_the_simulator_runs_does_no_io() -> None:
         **{f"replication/serde/{name}.py": {"asyncio"} for name in ("awaitables", "declared", "references")},
         **{f"replication/coroutines/frames/{name}.py": {"asyncio"} for name in ("loading", "pickler")},
         "replication/serde/python_versions.py": {"asyncio", "pathlib"},  # to recognize queues and paths
+        "replication/state_machine/events.py": {"os"},  # to recognize rayrdma's files, and to renew a lock in a fork
         "model/native_state.py": {"io", "threading"},  # to recognize streams and thread-local objects
         "model/shared_files.py": {"os"},  # to identify the files that a protocol opens
     }

@@ -20,12 +20,8 @@ _RUNNERS = (
 """The modules that call the user's methods and constructors."""
 _FRAMES = "rayrdma.replication.coroutines.frames."
 """The package among those that only copies and inspects coroutines."""
-_TRANSPARENT = (
-    "rayrdma.actors.replicated.determinism.",
-    "rayrdma.replication.serde.conversion",
-    "rayrdma.actors.replicated.watch.events",
-)
-"""The modules of rayrdma that pass a call on: these patches, an upgrade's conversion, and the hook's events."""
+_TRANSPARENT = "rayrdma.actors.replicated.determinism.", "rayrdma.replication.serde.conversion"
+"""The modules of rayrdma that pass a call on: these patches, and the conversion of a state in an upgrade."""
 _IMPORTS = "importlib", "_frozen_importlib", "_frozen_importlib_external", "zipimport"
 PER_PROCESS_WORK = *_IMPORTS, "logging", "warnings", "_py_warnings", "linecache", "ray"
 """The packages whose work, including whatever they call, differs between replicas."""

@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from sys import gettrace, settrace
 from types import FrameType
 from typing import Any
 
-from rayrdma.actors.replicated.watch.events import report_returns
+from rayrdma.replication.state_machine.events import end_lines, report_lines, report_returns
 
 LineHandler = Callable[[FrameType], bool]
 """Is called before each line, until it returns True."""
 
 
 class FrameWatch:
-    """The frames that the hook follows. Only a few functions need this, because a tracer slows all code down.
+    """The frames that the hook follows. Only a few functions need this, because it slows them down.
 
     Attributes:
         on_return: what to call with the result when each of those frames returns or is suspended.
@@ -32,10 +31,8 @@ class FrameWatch:
 
     def add_line_handler(self, frame: FrameType, handler: LineHandler) -> bool:
         """Follow the lines of a frame. Return False if that is impossible, because a debugger or coverage does."""
-        if gettrace() not in (None, _ignore):
+        if not report_lines(frame):
             return False
-        settrace(_ignore)
-        frame.f_trace = self._trace
         self._on_line.setdefault(frame, []).append(handler)
         self._follow(frame)
         return True
@@ -44,17 +41,16 @@ class FrameWatch:
         report_returns(frame.f_code)
         return self.on_return.setdefault(frame, [])
 
-    def _trace(self, frame: FrameType, event: str, _: Any) -> None:
-        if event == "line" and (handlers := self._on_line.get(frame)):
+    def reach_line(self, frame: FrameType) -> None:
+        """Call the handlers of a frame that starts a line."""
+        if handlers := self._on_line.get(frame):
             handlers[:] = [handler for handler in handlers if not handler(frame)]
             if not handlers:
                 self._stop_tracing(frame)
 
     def _stop_tracing(self, frame: FrameType) -> None:
-        if self._on_line.pop(frame, None) is not None:
-            frame.f_trace = None
-            if not self._on_line and gettrace() is _ignore:
-                settrace(None)
+        if self._on_line.pop(frame, None) is not None and not self._on_line:
+            end_lines()
 
     def leave(self, frame: FrameType, result: Any) -> None:
         """Stop following a frame that returns."""
@@ -68,7 +64,3 @@ class FrameWatch:
             self._stop_tracing(frame)
         self.on_return.clear()
         self.on_call.clear()
-
-
-def _ignore(*_: Any) -> None:
-    """The thread's tracer, without which Python calls that of no frame."""

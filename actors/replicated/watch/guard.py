@@ -11,10 +11,10 @@ from sys import gettrace, settrace
 from types import FrameType
 from typing import Any
 
-from rayrdma.actors.replicated.watch.events import set_hook
 from rayrdma.actors.replicated.watch.hook import ProfileHook
 from rayrdma.replication.coroutines.event_loop.tasks import Discarded
 from rayrdma.replication.serde.collector import without_collections
+from rayrdma.replication.state_machine.events import set_hook
 from rayrdma.replication.state_machine.execution import Execution
 
 

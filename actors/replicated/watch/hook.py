@@ -15,7 +15,7 @@ from functools import cached_property, partial
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from io import IOBase
 from math import inf
-from sys import _getframe, call_tracing, modules
+from sys import _getframe, modules
 from types import CodeType, FrameType, FunctionType, MethodType, ModuleType
 from typing import Any, TypeVar
 from weakref import WeakSet, ref
@@ -25,7 +25,6 @@ from rayrdma.actors.replicated.code.packages import package_of
 from rayrdma.actors.replicated.determinism.callers import PER_PROCESS_WORK, CallerRule
 from rayrdma.actors.replicated.watch.changes import Changes
 from rayrdma.actors.replicated.watch.closed import ClosedCallTests
-from rayrdma.actors.replicated.watch.events import HOOK_REPLACERS, Hook, event_frame, get_hook, report_returns, set_hook
 from rayrdma.actors.replicated.watch.frames import FrameWatch
 from rayrdma.actors.replicated.watch.known import (
     INPUTS,
@@ -48,12 +47,21 @@ from rayrdma.actors.replicated.watch.outside_state import (
     is_plain_value,
 )
 from rayrdma.actors.replicated.watch.uses import changed_parameters
+from rayrdma.replication.state_machine.events import (
+    HOOK_REPLACERS,
+    OWN_WATCHED_FUNCTIONS,
+    Hook,
+    event_frame,
+    report_returns,
+    run_with_hook,
+)
 from rayrdma.replication.state_machine.execution import Execution
 from rayrdma.replication.state_machine.interruption import find_interruption
 
 T = TypeVar("T")
 MAX_CLASSES, MAX_FUNCTIONS = 256, 20_000
 """The limits of the caches. A class that is pickled by value gets new functions whenever it is loaded."""
+OWN_WATCHED_FUNCTIONS.update(STAND_INS, INPUTS)
 _CALLERS = CallerRule(PER_PROCESS_WORK)
 _QUIET_TYPES = frozenset({str, bytes, list, dict, tuple, int, float, frozenset})
 """All methods of these are known."""
@@ -128,25 +136,17 @@ class ProfileHook(Hook):
             is_closed = verdicts.closed_call_tests[function.__func__]
             if is_closed is not None and is_closed(function.__self__, args):
                 return function(*args)
-        # Python sends no events inside a hook or a tracer, from which a finalizer or a debugger's prompt may call.
-        return call_tracing(self._watch, (verdicts, function, args, kwargs))
-
-    def _watch(self, verdicts: _Verdicts, function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
-        outer, outer_hook = (self._verdicts, self._skipped, self._finished, self._passed), get_hook()
+        outer = self._verdicts, self._skipped, self._finished, self._passed
         self._verdicts, self._skipped, self._finished, self._passed = verdicts, None, set(), {}
-        self._leftovers[verdicts.leftovers] = None
-        verdicts.leftovers.begin()
-        set_hook(self)
         try:
-            return function(*args, **kwargs)
+            self._leftovers[verdicts.leftovers] = None
+            verdicts.leftovers.begin()
+            return run_with_hook(self, function, args, kwargs)
         finally:
-            own_hook = get_hook()
-            set_hook(None)
-            if own_hook is not self:
-                self._flag("loses the profile hook, so that nothing shows what else it does")
             self._verdicts, self._skipped, self._finished, self._passed = outer
-            if outer_hook is not None:
-                set_hook(outer_hook)
+
+    def on_lost(self) -> None:
+        self._flag("loses the profile hook, so that nothing shows what else it does")
 
     def _add_class(self, cls: type) -> _Verdicts:
         if len(self._by_class) >= MAX_CLASSES:
@@ -157,23 +157,24 @@ class ProfileHook(Hook):
         if self._skipped is not None:
             return
         if self._frames.on_call:
-            if self._skips_caller(frame := event_frame()):
-                return
             for handler in self._frames.on_call:
-                self._inspect(handler, frame)
+                self._inspect(handler, event_frame())
         if self._passed.get(code.co_linetable) is not code:
             verdicts = self._verdicts
             if (key := id(code)) in verdicts.quiet_code or key in self._finished:
                 self._passed[code.co_linetable] = code
-            elif not self._skips_caller(frame := event_frame()):
-                self._inspect(verdicts.handlers.get(key) or self._learn_function, frame)
+            else:
+                self._inspect(verdicts.handlers.get(key) or self._learn_function, event_frame())
+
+    def on_line(self) -> None:
+        self._frames.reach_line(event_frame())
 
     def _skips_caller(self, frame: FrameType) -> bool:
         """Skip the function of rayrdma for which a frame works, if any. There may have been no event for its start."""
         caller = frame.f_back
         while caller is not None:
             module = caller.f_globals.get("__name__", "")
-            if module == __name__ and caller.f_code.co_name == "_watch":
+            if module == run_with_hook.__module__:
                 break
             if _CALLERS.excludes(module):
                 self._skip(caller)
@@ -340,6 +341,8 @@ class ProfileHook(Hook):
 
     def _enter(self, names: Names, frame: FrameType) -> None:
         """Record the variables of a function that starts, unless it has already run in this command."""
+        if self._skips_caller(frame):
+            return
         if (unseen := self._entered.get(names)) is None:
             unseen = self._entered[names] = self._add_variables(names, frame)
         for name, lines in unseen.items():
@@ -490,11 +493,13 @@ class ProfileHook(Hook):
 
     def excuse(self, function: Callable[[], T]) -> T:
         """Call a blocking step, which may change the variables that the method names."""
-        entered, frame = self._entered, _getframe()
+        entered, skipped, frame = self._entered, self._skipped, _getframe()
         self._change = self._undo()
         try:
+            self._skipped = frame
             return function()
         finally:
+            self._skipped = skipped
             for names in entered:
                 self._inspect(self._add_variables, names, frame)
             self._entered = entered

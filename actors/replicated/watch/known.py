@@ -68,8 +68,6 @@ INPUTS = {
     "rayrdma.actors.replicated.determinism.clock.advance_clock": "clock",
 }
 """The functions through which a method gets values that a replay repeats, but that another call would not get."""
-OWN_WATCHED_FUNCTIONS = *STAND_INS, *INPUTS
-"""The hook ignores the rest of rayrdma's code."""
 _STANDARD_MODULES = frozenset(
     """
     abc array ast asyncio binascii bisect blake2 builtins bz2 cmath codecs collections contextvars csv datetime decimal

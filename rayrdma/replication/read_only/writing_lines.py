@@ -19,9 +19,9 @@ from collections.abc import Callable, MutableMapping, MutableSequence, MutableSe
 from functools import partial
 from itertools import takewhile
 from operator import attrgetter
-from sys import getrefcount, gettrace, settrace
+from sys import getrefcount, gettrace
 from types import CodeType, FrameType
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple, TypeAlias, cast
 
 from rayrdma.model.source_location import is_library_file
 from rayrdma.replication.read_only.apparent_writes import (
@@ -40,6 +40,14 @@ from rayrdma.replication.serde.paths import attributes_of
 from rayrdma.replication.serde.plain_data import is_of_library
 from rayrdma.replication.serde.records import pickles_itself
 from rayrdma.replication.state_machine.context import current_context
+from rayrdma.replication.state_machine.events import (
+    Hook,
+    end_lines,
+    event_frame,
+    report_lines,
+    report_returns,
+    run_with_hook,
+)
 
 Path: TypeAlias = tuple[str, ...]
 """How code has got a value: a variable's name or `_GLOBAL`, followed by attributes, `_ITEM`s and `_RESULT`s."""
@@ -201,12 +209,33 @@ def _is_only_holder(frame: FrameType, name: str) -> bool:
     return name in variables and getrefcount(variables[name]) <= 2 + (type(variables) is dict)
 
 
+class _Tracer(Hook):
+    """Calls a function as ``sys.settrace`` would, for starts, lines and returns."""
+
+    def __init__(self, on_call: Callable[[FrameType, str, Any], Any]) -> None:
+        self._on_call = on_call
+        self._by_frame: dict[FrameType, Callable[[FrameType, str, Any], Any]] = {}
+
+    def on_start(self, code: CodeType) -> None:
+        if (tracer := self._on_call(frame := event_frame(), "call", None)) is not None:
+            self._by_frame[frame] = tracer
+            report_lines(frame)
+            report_returns(code)
+
+    def on_line(self) -> None:
+        if (tracer := self._by_frame.get(frame := event_frame())) is not None:
+            tracer(frame, "line", None)
+
+    def on_return(self, result: Any) -> None:
+        if (tracer := self._by_frame.pop(frame := event_frame(), None)) is not None:
+            tracer(frame, "return", result)
+
+
 def _with_tracer(tracer: Callable[[FrameType, str, Any], Any], read: Callable[[], bytes]) -> bytes:
-    settrace(tracer)
     try:
-        return read()
+        return cast(bytes, run_with_hook(_Tracer(tracer), read, (), {}))
     finally:
-        settrace(None)
+        end_lines()
 
 
 def find_writing_lines(instance: Any, method: str) -> WritingLines | None:

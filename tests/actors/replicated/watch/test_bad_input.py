@@ -13,9 +13,9 @@ from unittest.mock import patch
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.watch.events import HOOK_REPLACERS, get_hook
 from rayrdma.actors.replicated.watch.hook import ProfileHook
 from rayrdma.replication.serde.collector import without_collections
+from rayrdma.replication.state_machine.events import HOOK_REPLACERS, get_hook
 from rayrdma.replication.state_machine.execution import Execution
 from rayrdma.testing import SimulatedCluster
 

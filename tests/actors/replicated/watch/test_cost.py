@@ -142,7 +142,7 @@ def run(method, argument=1, watch=None):
 
 @pytest.mark.parametrize("method", ["add", "bounded", "loop"])
 def test_a_method_that_only_computes_with_numbers_needs_no_hook(method, monkeypatch):
-    monkeypatch.setattr(hook, "set_hook", lambda _: pytest.fail("the hook was installed"))
+    monkeypatch.setattr(hook, "run_with_hook", lambda *_: pytest.fail("the hook was installed"))
     assert not run(method)
 
 
