@@ -9,7 +9,7 @@ from functools import partial
 from inspect import get_annotations
 from typing import Any
 
-from msgspec import NODEFAULT, Struct, field
+from msgspec import NODEFAULT, Struct, defstruct, field
 
 from rayrdma.lazy_annotations import settle_annotations
 
@@ -17,6 +17,8 @@ _OPTIONS = (
     "array_like", "cache_hash", "dict", "eq", "forbid_unknown_fields", "frozen", "gc", "omit_defaults", "order",
     "repr_omit_defaults", "tag", "tag_field", "weakref",
 )  # fmt: skip
+_FACTORY = type(defstruct("Sample", [("items", list, field(default_factory=list))]).__struct_defaults__[0])
+"""The private class in which msgspec keeps a default factory."""
 
 
 def describe_struct(cls: type[Struct]) -> tuple[dict[str, dict[str, Any]], dict[str, Any]]:
@@ -34,7 +36,7 @@ def describe_struct(cls: type[Struct]) -> tuple[dict[str, dict[str, Any]], dict[
 
 
 def _default_argument(default: Any) -> dict[str, Any]:
-    if type(default).__name__ == "Factory" and type(default).__module__.startswith("msgspec"):
+    if type(default) is _FACTORY:
         return {"default_factory": default.factory}
     return {} if default is NODEFAULT else {"default": default}
 
