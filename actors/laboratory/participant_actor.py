@@ -13,8 +13,7 @@ from typing import Any, NamedTuple
 import ray
 
 from rayrdma.actors.laboratory.devices import why_no_device
-from rayrdma.clusters.capacity import bytes_available, private_bytes
-from rayrdma.laboratory.simulator.budget import bytes_below_ulimit
+from rayrdma.clusters.capacity import bytes_available, bytes_below_ulimit, private_bytes
 
 OBJECTS_PER_PARTY = 10
 USABLE_SHARE = 0.95

@@ -12,11 +12,16 @@ import resource
 import sys
 from collections import deque
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
-from pathlib import Path
+from contextlib import contextmanager
 from time import monotonic
 
-from rayrdma.clusters.capacity import NotEnoughMemory, bytes_available, format_byte_count, private_bytes
+from rayrdma.clusters.capacity import (
+    NotEnoughMemory,
+    bytes_available,
+    bytes_below_ulimit,
+    format_byte_count,
+    private_bytes,
+)
 from rayrdma.laboratory.inputs.event_limit import RUN_SHARE
 
 MEASURE_INTERVAL_S = 0.02
@@ -146,17 +151,6 @@ def _resident_bytes() -> int:
 def _free_bytes() -> int:
     """Return the bytes that this process can still allocate, also under ``ulimit -v`` and ``ulimit -d``."""
     return min(bytes_available(), bytes_below_ulimit())
-
-
-def bytes_below_ulimit(pid: int | str = "self") -> int:
-    """Return how much a process that has the limits of this one can still grow. Those apply to each process alone."""
-    free = sys.maxsize
-    for kind, field in (resource.RLIMIT_AS, 0), (resource.RLIMIT_DATA, 5):
-        if (cap := resource.getrlimit(kind)[0]) != resource.RLIM_INFINITY:
-            with suppress(OSError):
-                pages = int(Path(f"/proc/{pid}/statm").read_text(encoding="ascii").split()[field])
-                free = min(free, cap - pages * resource.getpagesize())
-    return free
 
 
 @contextmanager
