@@ -142,7 +142,7 @@ else:
 
     HOOK_REPLACERS: frozenset[str] = frozenset()
     """The full names of the functions that replace the hook. Here, profilers work beside it."""
-    IDLE_EVENTS, IDLE_EVENTS_PER_SWITCH = 1_000, 100
+    IDLE_EVENTS, IDLE_EVENTS_PER_SWITCH = 10_000, 100
     """After how many events without a hook they are switched off. That number grows, so switches never run out."""
     _EVENTS = monitoring.events
     _GLOBAL_EVENTS = _EVENTS.PY_START | _EVENTS.PY_RESUME | _EVENTS.PY_THROW | _EVENTS.PY_UNWIND
