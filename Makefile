@@ -39,8 +39,9 @@ help: ## list the commands
 setup: $(STAMP) ## create .venv, and install rayrdma and the packages pinned in requirements.lock
 	@echo "setup: .venv is ready; activate it with: . .venv/bin/activate"
 
+# With a hash seed, the replicas can use the workers that Ray has started in advance.
 demo: $(STAMP) ## show an actor that survives kill -9 and a restart of Ray, then reproduce the talk's comparison table
-	$(BIN)/python examples/survive_restart.py
+	PYTHONHASHSEED=0 $(BIN)/python examples/survive_restart.py
 	$(BIN)/rayrdma table
 
 test: $(STAMP) ## run the quick tests of every part; needs neither root nor a network
