@@ -30,6 +30,7 @@ from rayrdma.replication.coroutines.frames.layout import code_of
 from rayrdma.replication.coroutines.machine import CoroutineMachine
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.replication.state_machine.events import HOOKED_CALLER
 from rayrdma.replication.state_machine.outbox import MAX_RECENT_FAILURES, Outbox
 from rayrdma.replication.state_machine.outbox_records import Receiver
 
@@ -144,7 +145,7 @@ def running_method(thread: Thread) -> FrameType | None:
     The stack of ``thread`` is searched first, and then those of the other threads.
     """
     frames = _current_frames()
-    runners = ActorMachine.run_user_code.__code__, ProfileHook.run.__code__
+    runners = ActorMachine.run_user_code.__code__, ProfileHook.run.__code__, HOOKED_CALLER
     for ident in sorted(frames, key=lambda ident: ident != thread.ident):
         stack = list(walk_stack(frames[ident]))
         # A thread that is installing a snapshot is only catching up, so do not report it as a slow method.

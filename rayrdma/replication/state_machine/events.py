@@ -83,6 +83,9 @@ def _run(hook: Hook, function: Callable[..., Any], args: Any, kwargs: Any) -> An
             set_hook(outer)
 
 
+HOOKED_CALLER = _run.__code__
+"""The code of the frame that lies directly below a function that runs under a hook."""
+
 if sys.version_info < (3, 12):
     from sys import getprofile, gettrace, setprofile, settrace
 
