@@ -201,5 +201,7 @@ def test_a_hook_that_a_finalizer_runs_while_the_events_are_switched_off_leaves_t
         monkeypatch.setattr(events._tool, "_instrumented", Finalizing())
     expected = events_of(program)
     run_for_long()
+    # Otherwise another thread would start a hook without the lock, and lose the events that are still being removed.
+    assert not (hasattr(events, "_tool") and events._tool.is_on)
     assert events_of(program) == expected
     run_for_long()
