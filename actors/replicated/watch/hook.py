@@ -15,7 +15,7 @@ from functools import cached_property, partial
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from io import IOBase
 from math import inf
-from sys import _getframe, modules
+from sys import _getframe, exception, modules
 from types import CodeType, FrameType, FunctionType, MethodType, ModuleType
 from typing import Any, TypeVar
 from weakref import WeakSet, ref
@@ -73,6 +73,7 @@ _SETTERS = frozenset(
 _WITH_INPUTS: WeakSet[Any] = WeakSet()
 """The cached functions that hold one of the `INPUTS`. A replica that calls one for the first time gets another."""
 _REPLACED = "the profile hook, which finds changes outside self; use a sampling profiler, such as py-spy"
+_UNWATCHED = "what rayrdma can watch, by reaching the recursion limit or catching an interrupt; recurse less, or loop"
 _CHANGING_METHOD = re.compile(
     r"(add|append|clear|delete|extend|feed|fit|insert|partial_fit|pop|push|put|remove|reset|set|step|update)([A-Z_].*)?"
 )
@@ -147,6 +148,9 @@ class ProfileHook(Hook):
 
     def on_lost(self) -> None:
         self._flag("loses the profile hook, so that nothing shows what else it does")
+        # An interrupted call is not logged anyway, and its caller must get the error for that.
+        if (error := exception()) is None or not find_interruption(error):
+            self._change = self._change or _UNWATCHED
 
     def _add_class(self, cls: type) -> _Verdicts:
         if len(self._by_class) >= MAX_CLASSES:
@@ -204,6 +208,8 @@ class ProfileHook(Hook):
         except Exception as error:  # as from a lazy proxy in a global; the method must not get this error
             if find_interruption(error):  # a signal handler has run inside the hook
                 raise
+            if isinstance(error, RecursionError):  # the variables of the function that starts may be unrecorded
+                self._change = self._change or _UNWATCHED
             self._flag(f"uses a value that cannot be inspected ({type(error).__name__})")
 
     def _learn_function(self, frame: FrameType) -> None:

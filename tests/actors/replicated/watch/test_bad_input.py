@@ -6,7 +6,9 @@ import cProfile
 import ctypes
 import os
 import sys
+import traceback
 from contextlib import contextmanager, suppress
+from functools import reduce
 from types import FunctionType
 from unittest.mock import patch
 
@@ -20,7 +22,7 @@ from rayrdma.replication.state_machine.execution import Execution
 from rayrdma.testing import SimulatedCluster
 
 LIBC = ctypes.CDLL(None)
-seen = []
+seen, chain = [], []
 
 
 class Debugger(bdb.Bdb):
@@ -104,6 +106,17 @@ class Worker:
         finally:
             sys.setprofile(previous)
 
+    def overflowing(self, how):
+        with suppress(RecursionError):
+            self.descend(-1, "")
+        return self.act(how)
+
+    def descend(self, depth, how):
+        return self.descend(depth - 1, how) if depth else self.act(how)
+
+    def measure(self, _):
+        return len(chain)
+
     def spoil(self, is_spoilt, descriptor=None):
         self.lock = (each for each in ()) if is_spoilt else None
         return descriptor and self.act(descriptor)
@@ -166,10 +179,26 @@ def _removed_profiler():
 
 @pytest.mark.versions
 @pytest.mark.usefixtures("_removed_profiler")
-@pytest.mark.parametrize("method", ["profiled", "replacing", "replacing_for_a_while"])
+@pytest.mark.parametrize("method", ["profiled", "replacing", "replacing_for_a_while", "overflowing"])
 def test_a_method_cannot_hide_a_change_by_replacing_the_hook(method, monkeypatch):
     monkeypatch.setattr(sys.modules[__name__], "seen", [])
     assert (verdict(method, "keep"), get_hook()) == ("refused", None)
+
+
+@pytest.mark.versions
+def test_no_depth_of_the_stack_hides_a_change():
+    room = sys.getrecursionlimit() - len(traceback.extract_stack())
+    for depth in range(room - 80, room):
+        watch = ProfileHook(Execution())
+        with patch.object(sys.modules[__name__], "seen", []):
+            with suppress(RecursionError):
+                watch.run(Worker, Worker().descend, (depth, "keep"), {})
+            assert watch.undo_changes() or not seen, depth
+
+
+def test_a_deeply_nested_global_can_be_read(monkeypatch):
+    monkeypatch.setattr(sys.modules[__name__], "chain", reduce(lambda rest, _: [{"rest": rest}], range(5000), []))
+    assert verdict("measure", "") == "replayed"
 
 
 @pytest.mark.versions
