@@ -18,10 +18,12 @@ from rayrdma.model.errors import UsageError
 
 from .isolation import WorkerCrashed, call_isolated
 from .parsed_graph import ParsedGraph
+from .weights import WEIGHT_NAMES
 
 _AFTER_GRAPH = re.compile(r"(?:[\s;]|//.*|#.*|/\*(?s:.*?)\*/)*+")
 """What may follow the closing brace: white space and comments."""
 _LINE_BREAK = re.compile(r"\\[nlr]")
+_WEIGHT_NAMES = [name.encode() for name in WEIGHT_NAMES]
 
 
 def read_dot(text: str, file: Path) -> ParsedGraph:
@@ -85,7 +87,8 @@ def _convert(handle: Any, file: Path) -> ParsedGraph:
         graph.node(name, _LINE_BREAK.sub(" ", label).replace(r"\N", name).strip())
         for edge in _iterate(graphviz.agfstout(handle, node), partial(graphviz.agnxtout, handle)):
             directed = is_digraph and graphviz.agget(edge, b"dir") not in (b"both", b"none")
-            graph.edge(name, _name(graphviz.agnameof(graphviz.aghead(edge)), file), directed)
+            weight = next(filter(None, (graphviz.agget(edge, each) for each in _WEIGHT_NAMES)), b"").decode()
+            graph.edge(name, _name(graphviz.agnameof(graphviz.aghead(edge)), file), directed, weight=weight)
     return graph
 
 

@@ -21,7 +21,7 @@ from typing import NamedTuple
 from rayrdma.clusters.parsed_graph import ParsedGraph
 from rayrdma.model.errors import UsageError
 
-from .weights import check_weights, has_weights
+from .weights import check_weights, has_weights, weight_among
 
 SEPARATORS = {"\t": "a tab", ";": "';'", ",": "','", " ": "a space"}
 MAX_NAME_CHARACTERS = 1000
@@ -37,6 +37,8 @@ _HEADER = re.compile(r"\A#.*(?=\n# GMT )")
 """Matches the first line of the comment that networkx writes at the top of an adjacency list."""
 _DATA = re.compile(r"""([ \t,;]?)\{(['"].*)?\}[ \t]*$""", re.MULTILINE)
 """Matches the edge attributes that networkx appends to a line, such as ``{'weight': 7}``."""
+_ATTRIBUTE = re.compile(r"""['"]([^'"]+)['"]: *(?:np\.\w+\()?['"]?([^,'"})]*)""")
+"""Matches the name and the value of one of those attributes."""
 _COLUMNS = re.compile(r"\A((?:#.*\n)*)#(.*[\t,;].*)")
 """The last comment line before the first data line, if it contains a separator and so may be a header row."""
 # Spreadsheets use a line such as "sep=;" to declare the separator.
@@ -89,9 +91,9 @@ def read_edge_list(text: str, file: Path, columns: Sequence[str] = ()) -> Parsed
     """Parse an edge list: one edge per line. A line with a single name is a node without edges.
 
     The edges may have a header, and a title above it. The endpoints come from the two ``columns`` if they are given,
-    and otherwise from columns with common names, such as ``source,target``. Other columns, such as weights, are
-    ignored. Without a header, those must be numbers that follow the endpoints. A comment of SNAP or KONECT may declare
-    the graph directed or bipartite.
+    and otherwise from columns with common names, such as ``source,target``. Other columns are ignored, except
+    for a weight. Without a header, they must be numbers that follow the endpoints, and the first is the weight. A
+    comment of SNAP or KONECT may declare the graph directed or bipartite.
     """
     text, columns = unicodedata.normalize("NFC", text), [unicodedata.normalize("NFC", name) for name in columns]
     declared_directed = _find_comment(_DIRECTED_COMMENT, text)
@@ -108,8 +110,10 @@ def read_edge_list(text: str, file: Path, columns: Sequence[str] = ()) -> Parsed
     ends = _named_endpoint_columns(rows[0], columns) if columns or by_networkx else _guess_endpoint_columns(rows)
     heading = [name.lower() for name in rows[0].fields] if ends else []
     (source, target), width = sorted(ends) or (0, 1), len(heading) or 2
+    weights = _networkx_weights(text)
     if not heading and has_weights(table := [row.fields for row in rows]):
         check_weights(table, file)
+        weights = {row.line: row.fields[2] for row in rows if len(row.fields) > 2}
         rows = [row._replace(fields=row.fields[:2]) for row in rows]
     for row in rows[1:] if heading else rows:
         if len(row.fields) > width:
@@ -128,7 +132,8 @@ def read_edge_list(text: str, file: Path, columns: Sequence[str] = ()) -> Parsed
         if columns and row.fields == rows[0].fields:
             raise row.error("repeats the header; remove it")
         marked_directed = "type" in heading and cells[heading.index("type")].lower() == "directed"
-        _add(graph, row, names, bool(declared_directed) or marked_directed)
+        weight = weight_among(dict(zip(heading, cells, strict=True))) if len(heading) > 2 else weights.get(row.line, "")
+        _add(graph, row, names, bool(declared_directed) or marked_directed, weight)
     _check_one_spelling(graph)
     _check_title_is_no_edge(title, len(heading), graph)
     for row in rows:
@@ -146,6 +151,12 @@ def read_edge_list(text: str, file: Path, columns: Sequence[str] = ()) -> Parsed
     if declared_bipartite:
         graph.separate_sides()
     return graph
+
+
+def _networkx_weights(text: str) -> dict[int, str]:
+    """Return the weights among the attributes that networkx appends, by the number of their line."""
+    lines = enumerate(text.split("\n") if "{" in text else (), 1)
+    return {at: weight_among(dict(_ATTRIBUTE.findall(data[0]))) for at, line in lines if (data := _DATA.search(line))}
 
 
 def _find_comment(comment: re.Pattern[str], text: str) -> int:
@@ -245,7 +256,7 @@ def _separator(text: str, file: Path) -> str:
     return found[0] if found else " "
 
 
-def _add(graph: ParsedGraph, row: Row, names: list[str], directed: bool = False) -> None:
+def _add(graph: ParsedGraph, row: Row, names: list[str], directed: bool = False, weight: str = "") -> None:
     """Validate ``names`` and add them as nodes. If there are two, also add the edge between them."""
     for name in names:
         if name not in graph.names:
@@ -258,7 +269,7 @@ def _add(graph: ParsedGraph, row: Row, names: list[str], directed: bool = False)
                     raise row.error(f"has the name {name!r}; {advice}")
             graph.node(name)
     if len(names) == 2:
-        graph.edge(names[0], names[1], directed, row.line)
+        graph.edge(names[0], names[1], directed, row.line, weight)
 
 
 def _check_one_spelling(graph: ParsedGraph) -> None:

@@ -22,6 +22,7 @@ from .dot import read_dot
 from .edge_lists import read_adjacency_list, read_edge_list
 from .matrix_market import BANNER, read_matrix_market
 from .pajek import read_pajek
+from .weights import weight_among
 from .xml_graphs import read_xml
 
 _JSON_START = re.compile(r'\s*(\{\s*"[^"\n]*"\s*:|\[\s*[\[{])')
@@ -70,8 +71,8 @@ def parsed_from_networkx(graph: Any, source: Path | str) -> ParsedGraph:
     parsed = ParsedGraph(source)
     for node, attributes in graph.nodes(data=True):
         parsed.node(str(node), str(attributes.get("label", node)))
-    for one, other in graph.edges():
-        parsed.edge(str(one), str(other), graph.is_directed())
+    for one, other, attributes in graph.edges(data=True):
+        parsed.edge(str(one), str(other), graph.is_directed(), weight=weight_among(attributes))
     return parsed
 
 
@@ -168,7 +169,8 @@ def _read_node_link(text: str, file: Path) -> ParsedGraph:
         text = _JSON_KEY.sub(lambda found: found[0].lower(), text)
     try:
         # Python writes NaN and Infinity, which are not JSON, and which msgspec's decoder refuses.
-        data = msgspec.convert(json.loads(text, parse_constant=lambda _: None, parse_int=_json_integer), _NodeLink)
+        document = json.loads(text, parse_constant=lambda _: None, parse_int=_json_integer)
+        data = msgspec.convert(document, _NodeLink)
     except (ValueError, *MALFORMED_DATA_ERRORS) as error:
         example = '{"nodes": [{"id": 0}, {"id": 1}], "edges": [{"source": 0, "target": 1}]}'
         raise UsageError(f"{file} is not a valid JSON graph: {error}; expected a graph like {example}") from error
@@ -179,8 +181,8 @@ def _read_node_link(text: str, file: Path) -> ParsedGraph:
     for position, node in enumerate(data.nodes):
         known_as = node.id if node.id is not None else node.name if by_name else position
         parsed.node(str(known_as), str(node.label or node.name or ""))
-    for edge in edges:
-        parsed.edge(str(edge.source), str(edge.target), data.directed)
+    for edge, attributes in zip(edges, [*(document.get("edges") or ()), *(document.get("links") or ())], strict=True):
+        parsed.edge(str(edge.source), str(edge.target), data.directed, weight=weight_among(attributes))
     return parsed
 
 

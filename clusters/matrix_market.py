@@ -30,7 +30,7 @@ _DATA_LINE = re.compile(rb"\n *[^ \n]")
 def read_matrix_market(text: str, file: Path) -> ParsedGraph:
     """Parse a square matrix. Nodes are numbered from 1, and every entry other than 0 is an edge."""
     try:
-        n, entries, zeros = call_isolated(partial(_parse, _normalize(text, file), file))
+        n, entries, values, zeros = call_isolated(partial(_parse, _normalize(text, file), file))
     except WorkerCrashed as error:
         raise UsageError(f"scipy cannot read {file} ({error}); save the graph as an edge list") from error
     rows, columns = entries.T
@@ -45,8 +45,13 @@ def read_matrix_market(text: str, file: Path) -> ParsedGraph:
         warnings.warn(f"{file} lists entries with the value 0, which are not read as edges", stacklevel=1)
     names = [str(node) for node in range(1, n + 1)]
     graph = ParsedGraph(file, dict(zip(names, names, strict=True)))
-    for row, column in entries[rows <= columns].tolist():
-        graph.edge(names[row], names[column])
+    is_listed = rows <= columns
+    if values is not None:  # the two directions of an edge may have different weights
+        order = np.argsort(keys := rows * n + columns)
+        is_listed |= values != values[order[np.searchsorted(keys[order], columns * n + rows)]]
+    weights = [""] * int(is_listed.sum()) if values is None else map(str, values[is_listed].tolist())
+    for (row, column), weight in zip(entries[is_listed].tolist(), weights, strict=True):
+        graph.edge(names[row], names[column], weight=weight)
     return graph
 
 
@@ -70,13 +75,16 @@ def _normalize(text: str, file: Path) -> bytes:
     return f"%%MatrixMarket {kind}{body}\n".encode()
 
 
-def _parse(content: bytes, file: Path) -> tuple[int, npt.NDArray[np.int64], int]:
-    """Return the number of rows, the positions of the entries other than 0, and the number of listed zeros."""
+def _parse(content: bytes, file: Path) -> tuple[int, npt.NDArray[np.int64], npt.NDArray[np.float64] | None, int]:
+    """Return the number of rows, the positions and values of the entries other than 0, and the number of listed zeros.
+
+    The values are None unless they are real numbers.
+    """
     from scipy.io import mminfo, mmread
     from scipy.sparse import coo_array
 
     try:
-        n, width, count, layout, _, symmetry = mminfo(io.BytesIO(content))
+        n, width, count, layout, kind, symmetry = mminfo(io.BytesIO(content))
         if n != width:
             raise UsageError(
                 f"the matrix in {file} is not square: it has {n:,} rows and {width:,} columns; "
@@ -91,7 +99,8 @@ def _parse(content: bytes, file: Path) -> tuple[int, npt.NDArray[np.int64], int]
     except (ValueError, OverflowError) as error:
         raise UsageError(f"{file} is not a valid Matrix Market file: {error} Export it again") from None
     is_edge = matrix.data != 0
-    return n, np.column_stack([matrix.row, matrix.col]).astype(np.int64)[is_edge], int((~is_edge).sum())
+    positions = np.column_stack([matrix.row, matrix.col]).astype(np.int64)[is_edge]
+    return n, positions, matrix.data[is_edge] if kind == "real" else None, int((~is_edge).sum())
 
 
 def _check_triangle(content: bytes, side: int, file: Path) -> None:

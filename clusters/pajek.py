@@ -31,7 +31,7 @@ class _Section(NamedTuple):
 
 
 def read_pajek(text: str, file: Path) -> ParsedGraph:
-    """Parse a Pajek network. Titles, weights, coordinates and colours are ignored."""
+    """Parse a Pajek network. Titles, coordinates and colours are ignored."""
     graph = ParsedGraph(file)
     first_mode = 0
     for section in _sections(text, graph):
@@ -99,7 +99,7 @@ def _read_links(section: _Section, graph: ParsedGraph) -> None:
         one, *others = _fields(content)
         # Outside a list, the fields after the second endpoint are a weight and other attributes.
         for other in others if is_list else others[:1] or [""]:
-            graph.edge(one, other, directed, line)
+            graph.edge(one, other, directed, line, "" if is_list else "".join(others[1:2]))
 
 
 def _read_matrix(section: _Section, graph: ParsedGraph, first_mode: int) -> None:
@@ -117,7 +117,7 @@ def _read_matrix(section: _Section, graph: ParsedGraph, first_mode: int) -> None
             raise UsageError(f"{graph.where(line)} has {min(wrong)[:40]!r}; write 1 for a link, and 0 for none")
         for column, cell in enumerate(cells, first_mode + 1):
             if cell in weights:
-                graph.edge(str(row), str(column), not first_mode, line)
+                graph.edge(str(row), str(column), not first_mode, line, cell)
 
 
 def _check_links_join_modes(graph: ParsedGraph, first_mode: int) -> None:

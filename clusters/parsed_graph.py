@@ -22,12 +22,14 @@ class ParsedGraph:
         source: the file or the name of the graph, for error messages.
         names: the display name of each node, keyed by the node's id in the source.
         edges: (first node, second node, whether the edge is directed, line number or 0 if unknown) for each edge.
+        weights: the weight of each edge as the source spells it, or "". Only latencies use them.
         one_way_advice: what the error about a directed edge without a reverse edge tells the user to do.
     """
 
     source: Path | str
     names: dict[str, str] = field(default_factory=dict)
     edges: list[tuple[str, str, bool, int]] = field(default_factory=list)
+    weights: list[str] = field(default_factory=list)
     one_way_advice: str = "save the graph as undirected"
 
     def node(self, node: str, name: str | None = None) -> None:
@@ -40,9 +42,10 @@ class ParsedGraph:
             raise UsageError(f"{self.source} has a second node {node!r}; give each node a unique id")
         self.names[node] = name or node
 
-    def edge(self, one: str, other: str, directed: bool = False, line: int = 0) -> None:
+    def edge(self, one: str, other: str, directed: bool = False, line: int = 0, weight: str = "") -> None:
         """Add an edge. Its nodes may be added later; `numbered` checks that they exist."""
         self.edges.append((one, other, directed, line))
+        self.weights.append(weight)
 
     def where(self, line: int) -> str:
         """Describe a position in the source for an error message. Line 0 means that the line is unknown."""
@@ -63,23 +66,19 @@ class ParsedGraph:
         self.edges = [(f"left{one}", f"right{other}", directed, line) for one, other, directed, line in self.edges]
 
     def numbered(self) -> tuple[list[str], list[tuple[int, int]]]:
-        """Number the nodes from 0, and return their names in that order and the edges between the numbers.
+        """Return the names from `numbered_nodes`, and the edges between the nodes' numbers.
 
-        If all names are integers, the nodes are sorted numerically. Otherwise they keep the order of the source. Loops
-        and parallel links do not change who can access which memory, so they are dropped with one warning.
+        Loops and parallel links do not change who can access which memory, so they are dropped with one warning.
 
         Raises:
             UsageError: an edge refers to an unknown node, or is directed and has no reverse edge.
         """
-        number = {node: process for process, node in enumerate(self._ordered_nodes())}
+        ordered, number = self.numbered_nodes()
         names = self._unique_names()
         # The two directions of an edge are different pairs, because many files list both.
         pairs: set[tuple[int, int]] = set()
         redundant: list[tuple[str, str, int]] = []
         for one, other, _, line in self.edges:
-            for end in (one, other):
-                if end not in number:
-                    raise UsageError(f"{self.where(line)} has an edge to {end!r}, which is not one of its nodes")
             pair = number[one], number[other]
             if one == other or pair in pairs:
                 redundant.append((names[one], names[other], line))
@@ -93,7 +92,23 @@ class ParsedGraph:
                 )
         if redundant:
             self._warn_of_redundant_edges(redundant)
-        return [names[node].translate(_CONTROL_TO_SPACE) for node in number], list(pairs)
+        return ordered, list(pairs)
+
+    def numbered_nodes(self) -> tuple[list[str], dict[str, int]]:
+        """Number the nodes from 0, and return their names in that order and the number of each id.
+
+        If all names are integers, the nodes are sorted numerically. Otherwise they keep the order of the source.
+
+        Raises:
+            UsageError: an edge refers to an unknown node.
+        """
+        number = {node: process for process, node in enumerate(self._ordered_nodes())}
+        for one, other, _, line in self.edges:
+            for end in (one, other):
+                if end not in number:
+                    raise UsageError(f"{self.where(line)} has an edge to {end!r}, which is not one of its nodes")
+        names = self._unique_names()
+        return [names[node].translate(_CONTROL_TO_SPACE) for node in number], number
 
     def _ordered_nodes(self) -> list[str]:
         # If a name is repeated, the names do not define an order, so the ids do.

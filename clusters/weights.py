@@ -1,10 +1,13 @@
-"""Decide whether a table without a header is an edge list with weights, or something else with the same shape."""
+"""Find the weights of edges: among their attributes, or in a table that may be something else with the same shape."""
 
 from __future__ import annotations
 
 import re
 import warnings
+from collections.abc import Mapping
+from functools import lru_cache
 from pathlib import Path
+from typing import Any
 
 from rayrdma.model.errors import UsageError
 
@@ -18,6 +21,28 @@ _NUMBER = re.compile(rf"{FINITE_NUMBER.pattern}|[+-]?(inf|nan)", re.IGNORECASE)
 _ZERO = re.compile(r"[+-]?[0.,]+(e[+-]?\d+)?", re.IGNORECASE)
 _ONE = re.compile(r"1([.,]0*)?(e[+-]?0+)?", re.IGNORECASE)
 _REMEDY = "write a header such as 'source target weight' above the edges"
+WEIGHT_NAMES = "latency", "delay", "weight"
+"""The attributes or columns that hold an edge's weight. If it has several, the first of these counts."""
+_WEIGHT_NAME = re.compile(rf"({'|'.join(WEIGHT_NAMES)})[ _]?[(\[]?([nuµμm]?s)?[)\]]?")
+
+
+def weight_among(attributes: Mapping[Any, Any]) -> str:
+    """Return an edge's weight as text, or "". A unit in the attribute's name, as in ``latency_us``, is appended."""
+    if not attributes or (found := _weight_name(tuple(attributes))) is None:
+        return ""
+    name, unit = found
+    weight = "" if attributes[name] is None else str(attributes[name]).strip()
+    return weight + unit if FINITE_NUMBER.fullmatch(weight) else weight
+
+
+@lru_cache(maxsize=64)
+def _weight_name(names: tuple[Any, ...]) -> tuple[Any, str] | None:
+    """Return the name that holds the weight, and its unit."""
+    found = [(match, name) for name in names if (match := _WEIGHT_NAME.fullmatch(str(name).lower()))]
+    if not found:
+        return None
+    match, name = min(found, key=lambda each: WEIGHT_NAMES.index(each[0][1]))
+    return name, match[2] or ""
 
 
 def is_zero(cell: str) -> bool:

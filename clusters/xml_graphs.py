@@ -13,6 +13,8 @@ from rayrdma.clusters.parsed_graph import ParsedGraph
 from rayrdma.model.errors import UsageError
 from rayrdma.text_files import decode_text, has_byte_order_mark
 
+from .weights import weight_among
+
 DIRECTED = {
     **dict.fromkeys(("directed", "true", "1"), True),
     **dict.fromkeys(("undirected", "mutual", "false", "0"), False),
@@ -38,6 +40,9 @@ def read_xml(content: bytes, file: Path) -> ParsedGraph:
         raise UsageError(f"{file} holds {len(graphs)} graphs; save exactly one, without nested groups of nodes")
     directed = "directed" in (graphs[0].get("edgedefault", "").lower(), graphs[0].get("defaultedgetype", "").lower())
     labels = {each.get("id") for tag, each in elements if tag == "key" and each.get("attr.name") in ("label", "name")}
+    declared = [each for tag, each in elements if tag in ("key", "attribute") and each.get("for") != "node"]
+    titles = {each.get("id"): each.get("attr.name") or each.get("title") or each.get("id") for each in declared}
+    defaults = {titles[key.get("id")]: each.text for key in declared for each in key if each.tag.endswith("default")}
     graph = ParsedGraph(file)
     for tag, each in elements:
         if tag == "node":
@@ -46,10 +51,21 @@ def read_xml(content: bytes, file: Path) -> ParsedGraph:
             graph.node(each.attrib["id"], each.get("label") or _label(each, labels))
         elif tag == "edge":
             direction = each.get("directed") or each.get("type") or ""
-            graph.edge(each.get("source", ""), each.get("target", ""), DIRECTED.get(direction.lower(), directed))
+            is_directed = DIRECTED.get(direction.lower(), directed)
+            weight = weight_among(defaults | _attributes(each, titles))
+            graph.edge(each.get("source", ""), each.get("target", ""), is_directed, weight=weight)
         elif tag == "hyperedge":
             raise UsageError(f"{file} has a hyperedge; replace it with one edge per pair of nodes")
     return graph
+
+
+def _attributes(edge: ElementTree.Element, titles: dict[str | None, str | None]) -> dict[str | None, str | None]:
+    """Return an edge's attributes by their titles, from ``data`` (GraphML), or ``attvalue`` and ``weight`` (GEXF)."""
+    attributes: dict[str | None, str | None] = {"weight": edge.get("weight")} if "weight" in edge.attrib else {}
+    for each in edge.iter():
+        if key := each.get("key") or each.get("for"):
+            attributes[titles.get(key, key)] = each.get("value", each.text)
+    return attributes
 
 
 def _label(node: ElementTree.Element, labels: set[str | None]) -> str:
