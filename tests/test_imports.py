@@ -38,7 +38,7 @@ LAYERS: tuple[tuple[str, ...], ...] = (
     ("laboratory/user_files", "laboratory/used_files"),
     ("laboratory/faults", "laboratory/log_harness", "laboratory/snapshot_folder", "laboratory/costs"),
     ("laboratory/checks", "laboratory/simulator/batch", "laboratory/mutants"),
-    ("laboratory/inputs",),
+    ("laboratory/inputs", "laboratory/services"),
     ("laboratory/simulator",),
     ("actors/laboratory", "actors/bench"),
     ("laboratory/results",),

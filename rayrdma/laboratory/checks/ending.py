@@ -19,9 +19,15 @@ from .registry import demands_trace
 def ends_when_finished(protocol: type[Protocol]) -> bool:
     """Return whether a round is over once every live, correct process has finished, even if it is not at rest.
 
-    The protocol's own checks must see what follows, except those of a built-in log, whose replicas serve for ever.
+    The protocol's own checks must see what follows, except those of a built-in log or a service, which never rest.
     """
-    return protocol.goes_on and (issubclass(protocol, ReplicatedLog) or not demands_trace(protocol))
+    serves = issubclass(protocol, ReplicatedLog) or ends_with_clients(protocol)
+    return protocol.goes_on and (serves or not demands_trace(protocol))
+
+
+def ends_with_clients(protocol: type[Protocol]) -> bool:
+    """Return whether a protocol is a `Service`, whose round ends with its clients, whatever its checks are."""
+    return hasattr(protocol, "_ends_with_clients")
 
 
 def may_linger(protocol: type[Protocol]) -> bool:
