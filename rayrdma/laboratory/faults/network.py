@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable
 from functools import cached_property
 
 from .plan import Fault, Partition
@@ -20,6 +20,11 @@ class Network:
         self._sides = [
             {party: side for side, parties in enumerate(cut.sides) for party in parties} for cut in self.partitions
         ]
+        # Parties on the same sides of all partitions form a group, so the table does not grow with the parties.
+        numbers: dict[tuple[int | None, ...], int] = {}
+        parties = {party for sides in self._sides for party in sides}
+        self._groups = {party: numbers.setdefault(self.sides_of(party), len(numbers)) for party in parties}
+        self._between_groups: dict[tuple[int | None, int | None], tuple[Partition, ...]] = {}
 
     @cached_property
     def representatives(self) -> dict[int, int]:
@@ -35,15 +40,20 @@ class Network:
         """Return a party's side in each partition, or None where it is on no side."""
         return tuple(sides.get(party) for sides in self._sides)
 
-    def _affecting(self, one: str, other: str) -> Iterator[Partition]:
-        """Yield the partitions that `Partition.parts` selects, in a time that does not grow with their sides."""
-        for cut, sides in zip(self.partitions, self._sides, strict=True):
-            if one in sides and other in sides and sides[one] != sides[other] and (sides[other] or not cut.one_way):
-                yield cut
+    def _affecting(self, one: str, other: str) -> tuple[Partition, ...]:
+        """Return the partitions that `Partition.parts` selects. They are looked for once for each two groups."""
+        groups = self._groups.get(one), self._groups.get(other)
+        if (cuts := self._between_groups.get(groups)) is None:
+            cuts = self._between_groups[groups] = tuple(
+                cut
+                for cut, sides in zip(self.partitions, self._sides, strict=True)
+                if one in sides and other in sides and sides[one] != sides[other] and (sides[other] or not cut.one_way)
+            )
+        return cuts
 
     def may_part(self, one: str, other: str) -> bool:
         """Return whether any partition ever affects the traffic between two parties."""
-        return any(self._affecting(one, other)) or any(self._affecting(other, one))
+        return bool(self._affecting(one, other) or self._affecting(other, one))
 
     def separates(self, these: Iterable[int], those: Collection[int], now: float) -> bool:
         """Return whether none of these processes can exchange messages with any of those, of which there are some."""
@@ -55,7 +65,11 @@ class Network:
 
     def extra_latency(self, one: str, other: str, now: float) -> float:
         """Return the extra latency of a message sent from ``one`` to ``other`` at time ``now``."""
-        return max((cut.late(now) for cut in self._affecting(one, other)), default=0.0)
+        latency = 0.0
+        for cut in self._affecting(one, other):
+            if cut.at <= now < cut.until:
+                latency = max(latency, cut.late(now))
+        return latency
 
     def hears(self, one: str, other: str, now: float) -> bool:
         """Return whether ``one`` can receive from ``other`` at time ``now``. A link that is only slow still counts."""
