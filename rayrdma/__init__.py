@@ -56,13 +56,19 @@ if TYPE_CHECKING:
         ClockSkew,
         Crash,
         CrashSet,
+        Down,
         LostCompletion,
         MachineCrash,
         Partition,
         Pause,
         Restart,
     )
+    from rayrdma.laboratory.links import Links
     from rayrdma.laboratory.results.result import CheckResult, Result, Round
+    from rayrdma.laboratory.samples import Samples
+    from rayrdma.laboratory.services.messages import Request
+    from rayrdma.laboratory.services.service import Service
+    from rayrdma.laboratory.services.store import KeyValueStore
     from rayrdma.laboratory.studies.exploration.api import explore
     from rayrdma.laboratory.studies.exploration.exploration import Exploration
     from rayrdma.laboratory.studies.sweep.api import Sweep, SweepResult
@@ -101,16 +107,21 @@ _MODULES = {
     "laboratory.checks.observation": "Check Observation Violation",
     "laboratory.checks.problems": "atomic_commit k_set_agreement reliable_broadcast",
     "laboratory.checks.sometimes": "sometimes",
+    "laboratory.services.messages": "Request",
+    "laboratory.services.service": "Service",
+    "laboratory.services.store": "KeyValueStore",
     "laboratory.studies.exploration.api": "explore",
     "laboratory.studies.exploration.exploration": "Exploration",
     "laboratory.studies.sweep.api": "Sweep SweepResult",
     "clusters.fault_tolerance": "FaultTolerance fault_tolerance",
     "clusters.topology": "Topology make_topology",
     "laboratory.costs": "Costs",
+    "laboratory.links": "Links",
+    "laboratory.samples": "Samples",
     "laboratory.experiment": "Experiment RunConfig ScalingConfig replay",
     "laboratory.faults.behaviour": "Behaviour Facade",
     "laboratory.faults.plan": (
-        "After Byzantine ClockSkew Crash CrashSet LostCompletion MachineCrash Partition Pause Restart"
+        "After Byzantine ClockSkew Crash CrashSet Down LostCompletion MachineCrash Partition Pause Restart"
     ),
     "model.errors": "EnvironmentProblem ProtocolError RayrdmaError UsageError",
     "model.outcomes": "ACK NAK",
@@ -138,6 +149,9 @@ __all__ = [
     "Counter",
     "Crash",
     "CrashSet",
+    "Down",
+    "Links",
+    "Samples",
     "DeadLetter",
     "Dict",
     "Election",
@@ -228,6 +242,9 @@ __all__ = [
     "Costs",
     "Sweep",
     "SweepResult",
+    "KeyValueStore",
+    "Request",
+    "Service",
 ]
 _PUBLIC_NAMES = globals().pop("__all__")  # `__getattr__` provides it, because a stored module may use ``import *``
 

@@ -2,12 +2,14 @@
 
 from rayrdma.model.operations import Kind
 from rayrdma.model.trace import (
+    CameUp,
     Crashed,
     Decided,
     Delivered,
     Event,
     Issued,
     LeaderChanged,
+    Lost,
     Noted,
     Paused,
     Refused,
@@ -16,9 +18,11 @@ from rayrdma.model.trace import (
     Resumed,
     Sent,
     TookEffect,
+    WentDown,
 )
 
 __all__ = [
+    "CameUp",
     "Crashed",
     "Decided",
     "Delivered",
@@ -26,6 +30,7 @@ __all__ = [
     "Issued",
     "Kind",
     "LeaderChanged",
+    "Lost",
     "Noted",
     "Paused",
     "Refused",
@@ -34,4 +39,5 @@ __all__ = [
     "Resumed",
     "Sent",
     "TookEffect",
+    "WentDown",
 ]

@@ -17,6 +17,17 @@ Address = Annotated[str | None, typer.Option(help="Address of a running Ray clus
 Out = Annotated[Path, typer.Option(help="Directory in which to create the run folder.")]
 Seed = Annotated[int, typer.Option(help="Seed for all random choices.")]
 GraphSeed = Annotated[int | None, typer.Option(help="Seed of a random graph.", show_default="that of --seed")]
+Duration = Annotated[
+    str | None,
+    typer.Option(help="How long each round lasts, as in 500ms or 2s. A plain number is in milliseconds, or delays."),
+]
+LinkSettings = Annotated[
+    str | None,
+    typer.Option(
+        help="What messages and memory operations cost: latency=2ms (or a file of sites), jitter=1ms, loss=0.01, "
+        "bandwidth=10Gbps, cpu=5us and ordered, separated by commas."
+    ),
+]
 MaxEvents = Annotated[
     int | None, typer.Option(help="Number of events at which a run is cut short.", show_default="grows with the size")
 ]

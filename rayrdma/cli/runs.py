@@ -16,9 +16,10 @@ from rayrdma.clusters.placement import MAX_DEFAULT_ACTORS
 from rayrdma.laboratory import experiment
 from rayrdma.laboratory.experiment import Experiment, RunConfig, ScalingConfig
 from rayrdma.laboratory.faults.listing import list_faults
-from rayrdma.laboratory.faults.plan import parse_crash_sets, parse_partitions, parse_pauses
+from rayrdma.laboratory.faults.parsing import parse_crash_sets, parse_partitions, parse_pauses
 from rayrdma.laboratory.inputs.reference import parse_byzantine, resolve
 from rayrdma.laboratory.inputs.scenario import check_choice, check_size
+from rayrdma.laboratory.links import parse_links
 from rayrdma.laboratory.results.finding import record_finding
 from rayrdma.laboratory.results.recording import TRACE, ResultNotWritten
 from rayrdma.laboratory.results.result import Result, with_json_decisions
@@ -39,8 +40,10 @@ from .options import (
     AsJson,
     Columns,
     Degree,
+    Duration,
     GraphFile,
     GraphSeed,
+    LinkSettings,
     MaxEvents,
     Offsets,
     Out,
@@ -50,7 +53,7 @@ from .options import (
     optional_topology,
 )
 
-TIME_UNITS_HELP = "Times are delays in the simulator, and seconds on Ray."
+TIME_UNITS_HELP = "A time with a unit (500ms) suits both engines; a plain one is in delays, or on Ray in seconds."
 
 
 def run(
@@ -73,7 +76,8 @@ def run(
         str,
         typer.Option(
             help="Crashes to inject: p0@write:2 (process 0, after its 2nd write), m2@0 (memory 2, at time 0), "
-            f"node1@3 (a whole node), random:0.6 or worst:0.6@2 (a fraction of the processes), ... {TIME_UNITS_HELP}"
+            "node1@3 (a whole node), random:0.6 or worst:0.6@2 (a fraction of the processes), p0@1s-2s:down (for a "
+            f"while), ... {TIME_UNITS_HELP}"
         ),
     ] = "",
     fraction: Annotated[
@@ -92,6 +96,8 @@ def run(
     byzantine: Annotated[
         str, typer.Option(help="Byzantine processes and their behaviours: p2:equivocate, p0:file.py:MyAttack, ...")
     ] = "",
+    duration: Duration = None,
+    links: LinkSettings = None,
     seed: Seed = 0,
     rounds: Annotated[int, typer.Option(help="Number of consecutive protocol instances to run.")] = 1,
     schedule: Annotated[
@@ -152,7 +158,11 @@ def run(
         protocol,
         inputs=None if inputs is None else read_inputs(inputs),
         scaling=ScalingConfig(processes, memories, processes_per_actor, address, graph, machines, placement),
-        run=RunConfig(engine, transport, schedule, seed, rounds, timeout, register_bytes, out, trace, max_events),
+        run=RunConfig(
+            *(engine, transport, schedule, seed, rounds, timeout, register_bytes, out, trace, max_events),
+            duration=duration,
+            links=None if links is None else parse_links(links),
+        ),
         faults=[
             *parse_crash_sets(_with_numbers(crash, names), fraction),
             *parse_pauses(_with_numbers(pause, names)),

@@ -25,10 +25,19 @@ from rayrdma.clusters.needs import Needs
 from rayrdma.clusters.placement import Placement
 from rayrdma.laboratory.checks.registry import reads_whole_trace
 from rayrdma.laboratory.faults.byzantine import RENAMED_BEHAVIOURS
-from rayrdma.laboratory.faults.plan import Byzantine, CrashSet, Fault, MachineCrash, Partition, expand_node_faults
+from rayrdma.laboratory.faults.plan import (
+    Byzantine,
+    CrashSet,
+    Fault,
+    MachineCrash,
+    Partition,
+    expand_node_faults,
+    in_plain_times,
+)
 from rayrdma.laboratory.inputs.event_limit import check_event_limit
 from rayrdma.laboratory.inputs.reference import LOGS, check_protocol, refuse_misnamed_checks, resolve
 from rayrdma.laboratory.inputs.scenario import ENGINES, Scenario, check_choice, check_size
+from rayrdma.laboratory.links import Links
 from rayrdma.laboratory.results.recording import Recording
 from rayrdma.laboratory.results.repetition import check_repeatable, in_new_processes, is_user_code, keeping_worker
 from rayrdma.laboratory.results.replay import NotReproduced, Replay, explain_changed_log, load_replay
@@ -38,6 +47,7 @@ from rayrdma.laboratory.simulator.budget import fits, rare_collections, require_
 from rayrdma.laboratory.simulator.determinism import DEPENDS_ON_HASHES, TraceLines, trace_lines
 from rayrdma.laboratory.simulator.engine import SimulatedRound, simulate
 from rayrdma.laboratory.simulator.tracing import Readers
+from rayrdma.laboratory.units import parse_time
 from rayrdma.model.boundary import MAX_MESSAGE_BYTES, UNFIT_ERRORS
 from rayrdma.model.errors import ProtocolError, RayrdmaError, UsageError
 from rayrdma.model.graph import Graph, complete
@@ -118,7 +128,11 @@ class RunConfig:
         trace: whether to draw the last round as diagram.html in the run folder, and to write trace.jsonl even if it
             exceeds 32 MiB. A run on Ray records a trace only if this is set, or if the protocol has checks of its own.
         max_events: the number of events at which a simulated round, or the trace of a round on Ray, is cut short. If
-            None, a million, or more for a large system.
+            None, a million, or more for a large system or a run with a duration.
+        duration: how long each round lasts, in milliseconds, which are the simulator's delays, or as text such as
+            ``"2s"``. The round is then ``done``. If None, it lasts until the processes have finished.
+        links: what messages and memory operations cost. If None, one delay each way in the simulator, and on Ray only
+            what they really take.
     """
 
     engine: str = "sim"
@@ -131,6 +145,8 @@ class RunConfig:
     storage: Path | str | None = None
     trace: bool = False
     max_events: int | None = None
+    duration: float | str | None = None
+    links: Links | None = None
 
 
 class Experiment:
@@ -199,7 +215,8 @@ class Experiment:
             raise UsageError(f"{proposers} {who} need {proposers} inputs, one each; {len(inputs)} were given")
         if protocol.clients:
             inputs = ("",) * n + inputs
-        if self.faults or (self.config.engine, self.config.schedule) != ("sim", "constant"):  # or else no view changes
+        is_common_case = (self.config.engine, self.config.schedule, self.config.links) == ("sim", "constant", None)
+        if self.faults or not is_common_case:  # or else no view changes
             _check_view_change_fits(protocol, inputs)
         memories = self.scaling.memories
         if memories is None:
@@ -235,6 +252,8 @@ class Experiment:
             needs=Needs(self.scaling.resources, self.scaling.labels),
             max_events=self.config.max_events,
             empty_faults=empty_faults,
+            duration=None if self.config.duration is None else float(parse_time(self.config.duration, "duration")),
+            links=self.config.links,
         )
 
     def _expand_faults(
@@ -245,11 +264,12 @@ class Experiment:
         Args:
             nodes: the parties on each node.
         """
-        faults = [*expand_node_faults((each for each in self.faults if not isinstance(each, CrashSet)), nodes)]
+        given = [in_plain_times(each, 1000 if self.config.engine == "ray" else 1) for each in self.faults]
+        faults = [*expand_node_faults((each for each in given if not isinstance(each, CrashSet)), nodes)]
         empty: list[CrashSet | MachineCrash] = [
-            each for each in self.faults if isinstance(each, MachineCrash) and not nodes[each.machine]
+            each for each in given if isinstance(each, MachineCrash) and not nodes[each.machine]
         ]
-        for crash_set in self.faults:
+        for crash_set in given:
             if isinstance(crash_set, CrashSet):
                 from rayrdma.laboratory.inputs.crash_sets import choose_crashes  # imported late: loads NumPy
 

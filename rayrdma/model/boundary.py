@@ -150,7 +150,7 @@ class Boundary:
         Raises:
             ProtocolError: a trace cannot hold it.
         """
-        if value is None or type(value) is str or (type(value) is int and -(2**63) <= value < 2**63):
+        if value is None or type(value) in (str, float) or (type(value) is int and -(2**63) <= value < 2**63):
             return value
         try:
             try:

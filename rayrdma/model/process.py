@@ -73,6 +73,7 @@ class Process(WaitContext):
         memories: the ids of all memories.
         graph: the shared-memory graph, in which process p owns memory p; None if the run has no graph.
         reach: the memories that this process may access: its own and its neighbours' in a graph, otherwise all.
+        duration: the time by `now` at which the round is stopped, or None if the run has no duration.
         decision: the value that this process decided last, or None.
         decided_before_restart: whether an earlier incarnation has made the process's single decision.
         slot: the log slot of the last decision; 0 for a protocol that decides only once.
@@ -86,6 +87,8 @@ class Process(WaitContext):
         "_queued", "_receivers", "_seed", "boundary", "decided", "decided_before_restart", "decision",
         "decision_depth", "graph", "memories", "observed", "reach", "regions", "restarts", "slot", "steps_locally",
     )  # fmt: skip
+
+    duration: float | None = None  # an engine sets it only in a run that has one
 
     def __init__(
         self, id: int, n: int, regions: Mapping[str, Region], memories: int, seed: str, graph: Graph | None = None
@@ -158,6 +161,10 @@ class Process(WaitContext):
     def _start_timer(self, sleep: Sleep, duration: float) -> None:
         """Complete ``sleep`` after ``duration``."""
 
+    def _clock(self) -> float:
+        """Return the milliseconds since the round's start by this process's clock, or 0 if the engine has no time."""
+        return 0
+
     @abstractmethod
     def _make_signatures(self) -> Signatures:
         """Create the signer and verifier for this protocol instance, from the private key and all public keys."""
@@ -165,6 +172,8 @@ class Process(WaitContext):
     @abstractmethod
     def note(self, what: str, value: Any) -> None:
         """Record ``value`` in the trace under the label ``what``, for the checks. The protocol is not affected.
+
+        A number is also a *sample*, which `Observation.samples` and `Result.samples` have even without a trace.
 
         A view-based protocol should use the label ``"lock"`` when it locks a value, because the schedule explorer
         forces view changes at those points.
@@ -269,7 +278,7 @@ class Process(WaitContext):
     # Messages and time
 
     def send(self, to: int, message: Record) -> None:
-        """Send a message without blocking. Delivery takes 1 delay, and links neither lose nor duplicate messages.
+        """Send a message without blocking. By default, delivery takes 1 delay, and no message is lost.
 
         Raises:
             ProtocolError: there is no such process, or the message does not fit a type that the protocol declares.
@@ -349,6 +358,23 @@ class Process(WaitContext):
     def has_message(self, kind: type[Record]) -> bool:
         """Return whether a message of this type has arrived and has not been received yet."""
         return any(issubclass(arrived, kind) for arrived in self._inbox)
+
+    def now(self) -> float:
+        """Return the time since the start of the round by this process's clock, in the unit of `sleep`.
+
+        Raises:
+            ProtocolError: the run has no time, as in a play or an exhaustive search.
+        """
+        if not self._has_time():
+            raise ProtocolError(
+                f"p{self.id} calls now(), but a play, an exhaustive search and a process that others repeat have no "
+                f"time; use `rayrdma run`, or explore with the default strategy ({caller_location()})"
+            )
+        return self._clock()
+
+    def _has_time(self) -> bool:
+        """Return whether the engine has a clock."""
+        return False
 
     def sleep(self, duration: float) -> Completion[None]:
         """Wait for ``duration``, measured in delays in the simulator and in milliseconds in a live run."""

@@ -39,6 +39,7 @@ class Protocol(ABC):
     Attributes:
         name: the protocol's name on the command line.
         problem: the checks that define what the protocol solves. The default is consensus, and ``()`` has none.
+        metrics: functions that take a round's `Observation` and return a number, or a dict of numbers by name.
         messages: the message types that the protocol sends. No other type is decoded from a peer.
         needs_processes: the minimum number of processes.
         needs_memories: whether the protocol requires at least one memory.
@@ -69,6 +70,7 @@ class Protocol(ABC):
 
     name: ClassVar[str]
     problem: ClassVar[Sequence[Callable[[Any], Violation | None]]] = CONSENSUS
+    metrics: ClassVar[Sequence[Callable[[Any], Any]]] = ()
     messages: ClassVar[tuple[type[Record], ...]] = ()
     needs_processes: ClassVar[int] = 1
     needs_memories: ClassVar[bool] = True

@@ -78,6 +78,14 @@ class Delivered(Event, frozen=True):
     message: Any
 
 
+class Lost(Event, frozen=True):
+    """A message that ``process`` had sent was lost, on its link or because its receiver was down."""
+
+    process: int
+    to: int
+    message: Any
+
+
 class Refused(Event, frozen=True):
     """A process rejected another process's data as invalid or equivocating. ``liar`` is that other process's id."""
 
@@ -123,6 +131,18 @@ class Paused(Event, frozen=True):
 
 class Resumed(Event, frozen=True):
     """A paused process resumed."""
+
+    process: int
+
+
+class WentDown(Event, frozen=True):
+    """A process stopped for a while, or is not there yet. The messages that reach it are lost."""
+
+    process: int
+
+
+class CameUp(Event, frozen=True):
+    """A process that was down is up. Unless it joins late, a `Restarted` follows."""
 
     process: int
 

@@ -14,8 +14,6 @@ from rayrdma.laboratory.checks.mixed import MIXED_REGISTERS
 from rayrdma.laboratory.checks.observation import Observation
 from rayrdma.laboratory.checks.specifications import READ, WRITE, Register
 from rayrdma.laboratory.faults.plan import Fault
-from rayrdma.laboratory.simulator.kernel import Kernel
-from rayrdma.laboratory.simulator.process import SimulatedProcess
 from rayrdma.laboratory.simulator.schedule import Adversary, Jitter, Schedule
 from rayrdma.model.graph import Graph
 from rayrdma.model.process import Process
@@ -64,23 +62,7 @@ LONG = 10_000
 """Longer than any run goes on without what is held back so long."""
 
 
-class Addressed(Kernel):
-    """A simulator whose schedule is told to whom a message goes."""
-
-    def message_delay(self, process: SimulatedProcess, to: int) -> int:
-        schedule = self._omega._schedule
-        if isinstance(schedule, ByAddress):
-            schedule.to = to
-        return super().message_delay(process, to)
-
-
-class ByAddress(Schedule):
-    """A schedule that treats messages by where they go: the next one goes to ``to``."""
-
-    to: int
-
-
-class Parted(ByAddress):
+class Parted(Schedule):
     """What two sides send each other takes long; all else takes one delay."""
 
     def __init__(self, sides: Sides) -> None:
@@ -90,11 +72,11 @@ class Parted(ByAddress):
         if memory >= 0:
             return 1
         one, other = self.sides
-        crosses = (process in one and self.to in other) or (process in other and self.to in one)
+        crosses = (process in one and -1 - memory in other) or (process in other and -1 - memory in one)
         return LONG if crosses else 1
 
 
-class Cliques(ByAddress):
+class Cliques(Schedule):
     """In each span of time the processes fall apart into groups, often of one, whose members are quick to each other.
 
     What goes from group to group comes in a later span, much later in some runs, and in each span processes are slow
@@ -118,7 +100,7 @@ class Cliques(ByAddress):
     def delay(self, process: int, memory: int, now: int) -> int:
         if now >= self.ends:
             self.turn(now)
-        held = (process, memory) in self.slow if memory >= 0 else self.group[process] != self.group[self.to]
+        held = (process, memory) in self.slow if memory >= 0 else self.group[process] != self.group[-1 - memory]
         return self.rng.randrange(1, 3) + (self.length * self.rng.randrange(1, self.distance) if held else 0)
 
 
@@ -140,7 +122,7 @@ def run_on(
     if inputs is None and not protocol.binary:
         inputs = [DONE] * graph.n
     by = by if by is not None else schedule(seed, graph.n)
-    return runs.run_on(protocol, graph, seed, faults, inputs=inputs, by=by, engine=Addressed, events=EVENT_LIMIT)
+    return runs.run_on(protocol, graph, seed, faults, inputs=inputs, by=by, events=EVENT_LIMIT)
 
 
 @dataclass(frozen=True)

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.laboratory.faults.plan import parse_crashes
+from rayrdma.laboratory.faults.parsing import parse_crashes
 from rayrdma.laboratory.results.replay import load_replay
 from rayrdma.version import VERSION
 from tests.cli.command import Command

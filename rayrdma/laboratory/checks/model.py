@@ -31,16 +31,19 @@ from rayrdma.model.outcomes import ACK, NAK
 from rayrdma.model.permissions import Permission
 from rayrdma.model.regions import Region
 from rayrdma.model.trace import (
+    CameUp,
     Crashed,
     Decided,
     Delivered,
     Event,
     Issued,
+    Lost,
     Paused,
     Responded,
     Resumed,
     Sent,
     TookEffect,
+    WentDown,
     is_same,
     remove_same,
 )
@@ -48,6 +51,8 @@ from rayrdma.model.trace import (
 from .observation import Check, Observation, Violation, cached_per_observation
 
 RANGE_OPERATIONS = READ_RANGE, WRITE_RANGE
+ROUNDING = 5e-7
+"""Half of the simulator's shortest time. A sum of fractional times may be wrong by less than this."""
 PROCESS_STEP_EVENTS = Issued | Responded | Sent | Delivered | Decided
 """The event types that represent a step taken by a process."""
 
@@ -242,18 +247,18 @@ def one_outstanding_operation(observation: Observation) -> Violation | None:
 
 
 def silent_after_crash(observation: Observation) -> Violation | None:
-    """Check that crashed memories and crashed processes take no steps, and paused processes none until resumed."""
+    """Check that crashed memories and crashed processes take no steps, and others none while paused or down."""
     dead_memories: set[int] = set()
     stopped: set[int] = set()
-    for event in _trace_if_it_has(observation, Crashed, Paused):
+    for event in _trace_if_it_has(observation, Crashed, Paused, WentDown):
         if type(event) is TookEffect:
             if event.memory in dead_memories:
                 return Violation("silent after crash", f"{_describe(event)} took effect after m{event.memory} crashed")
         elif type(event) is Crashed:
             (dead_memories if event.what == "memory" else stopped).add(event.number)
-        elif type(event) is Paused:
+        elif type(event) is Paused or type(event) is WentDown:
             stopped.add(event.process)
-        elif type(event) is Resumed:
+        elif type(event) is Resumed or type(event) is CameUp:
             stopped.discard(event.process)
         elif stopped and isinstance(event, PROCESS_STEP_EVENTS) and event.process in stopped:
             return Violation(
@@ -264,11 +269,13 @@ def silent_after_crash(observation: Observation) -> Violation | None:
 
 
 def links_neither_make_nor_repeat(observation: Observation) -> Violation | None:
-    """Check that each received message was sent, and is received only once."""
+    """Check that each received message was sent, and is received only once and not after its loss."""
     in_flight: dict[tuple[int, int], list[Any]] = {}  # lists, because a message may be unhashable
     for event in _trace_if_it_has(observation, Delivered):
         if type(event) is Sent:
             in_flight.setdefault((event.process, event.to), []).append(event.message)
+        elif type(event) is Lost:
+            remove_same(in_flight.get((event.process, event.to), []), event.message)
         elif type(event) is Delivered:
             sent = in_flight.get((event.sender, event.process), [])
             if not remove_same(sent, event.message):
@@ -295,20 +302,20 @@ def delays(observation: Observation) -> Violation | None:
             issued[event.process, event.memory] = -math.inf if local else event.time
         elif type(event) is TookEffect:
             key = event.process, event.memory
-            if event.time < issued.get(key, event.time) + 1:
+            if event.time < issued.get(key, event.time) + 1 - ROUNDING:
                 return Violation("delays", f"{_describe(event)} took effect as soon as it was issued")
             done[key] = event.time
         elif type(event) is Responded and issued.get((event.process, event.memory)) != -math.inf:
             key = event.process, event.memory
-            if event.time < done.get(key, event.time) + 1:
+            if event.time < done.get(key, event.time) + 1 - ROUNDING:
                 return Violation("delays", f"the response of m{event.memory} reached p{event.process} without delay")
-            if not OPERATION_DELAYS <= event.depth <= event.time - start:
+            if not OPERATION_DELAYS <= event.depth <= event.time - start + ROUNDING:
                 return Violation(
                     "delays",
                     f"the answer to operation {event.number} of p{event.process} came {event.depth} delays deep, "
                     f"{event.time - start:g} after the start",
                 )
-        elif type(event) is Decided and event.depth > event.time - start:
+        elif type(event) is Decided and event.depth > event.time - start + ROUNDING:
             return Violation(
                 "delays",
                 f"p{event.process} decided {event.depth} delays deep, {event.time - start:g} after the start",

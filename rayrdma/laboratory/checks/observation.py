@@ -9,6 +9,8 @@ from functools import wraps
 from typing import Any, TypeVar
 
 from rayrdma.laboratory.costs import RoundCosts
+from rayrdma.laboratory.links import Links
+from rayrdma.laboratory.samples import Samples
 from rayrdma.model.graph import Graph
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Region, Value
@@ -69,6 +71,11 @@ class Observation:
         finished: the live correct processes that have done all that the round requires, with or without a decision.
         holdup: why a round on Ray had not come to rest at its timeout, or None.
         late: if there is a holdup, the processes that had not finished or were held up, each with what it waited for.
+        samples: the numbers that correct processes have noted, by name. A name that nobody has noted is missing.
+        duration: the duration that the run was given, in milliseconds, or None.
+        has_run_its_duration: whether the round was stopped because that had passed.
+        links: the run's `Links`, or None.
+        clock_error: by how many milliseconds the times of two processes' simultaneous samples can differ.
     """
 
     protocol: type[Protocol]
@@ -98,6 +105,11 @@ class Observation:
     holdup: Holdup | None = None
     late: Mapping[int, str] = field(default_factory=dict)
     stopped_at: float | None = None
+    samples: Mapping[str, Samples] = field(default_factory=dict)
+    duration: float | None = None
+    has_run_its_duration: bool = False
+    links: Links | None = None
+    clock_error: float = 0.0
     # A function, because only a result needs the costs, and only those of its last round.
     _count_costs: Callable[[], RoundCosts] | None = field(default=None, repr=False, compare=False)
     # The first events of a long simulated round, on which the simulator checks itself. None in any other round.

@@ -183,7 +183,8 @@ def run_checks(observation: Observation, model: bool = True) -> list[Checked]:
             continue
         is_declared = check in declared
         if beginning is not None and check in MODEL and not is_declared:
-            results.append(_evaluate(check, beginning))
+            reason = _why_not_run(check, beginning, is_declared)
+            results.append(Checked(check, None, reason) if reason else _evaluate(check, beginning))
             continue
         if reason := _why_not_run(check, observation, is_declared):
             results.append(Checked(check, None, reason, is_declared))
@@ -207,6 +208,8 @@ def _why_not_run(check: Check, observation: Observation, is_declared: bool) -> s
         return observation.unknown.get("trace", "the run was not traced")
     if observation.live and check in NEED_SIMULATED_TIME:
         return "only the simulator counts time in delays"
+    if observation.links is not None and check in NEED_SIMULATED_TIME:
+        return "with links, a trip does not take one delay"
     is_beyond_assumptions = observation.byzantine and not (protocol.byzantine or is_declared)
     # What the clients of a log see is its outcome, which is checked under every fault, as agreement is.
     if is_beyond_assumptions and check in _inherited(protocol) and check not in CLIENTS:

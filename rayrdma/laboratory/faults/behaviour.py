@@ -211,6 +211,12 @@ class Facade(Process):
     def processes_alive(self) -> int:
         return self.real.processes_alive()
 
+    def _has_time(self) -> bool:
+        return self.real._has_time()
+
+    def _clock(self) -> float:
+        return self.real._clock()
+
     def _start_timer(self, sleep: Sleep, duration: float) -> None:
         self.real._start_timer(sleep, duration)
 

@@ -1,9 +1,11 @@
 """Faults as plain data: what fails, how and when. They have the same meaning in the simulator and on Ray.
 
-Times are measured from the start of the run, in message delays in the simulator and in seconds on Ray. A *party* is a
-process or a memory (a set of remotely accessible registers). Instead of at a time, a fault may be triggered right after
-a party's k-th operation of some type. An operation that a process issued just before it was killed may still take
-effect.
+Times are measured from the start of the run. A plain number counts message delays in the simulator and seconds on Ray.
+Text with a unit, such as ``"500ms"``, means the same in both, because one delay stands for a millisecond.
+
+A *party* is a process or a memory (a set of remotely accessible registers). Instead of at a time, a fault may be
+triggered right after a party's k-th operation of some type. An operation that a process issued just before it was
+killed may still take effect.
 
 A fault of a machine (a node) affects all parties on it. Lost completions and clock skew exist only in the simulator. A
 restart restarts the protocol's process, not the Ray actor that hosts it.
@@ -16,8 +18,9 @@ import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, fields, replace
-from typing import Any
+from typing import Any, TypeVar
 
+from rayrdma.laboratory.units import Milliseconds, parse_time
 from rayrdma.model.errors import UsageError
 
 from .behaviour import Behaviour
@@ -25,14 +28,25 @@ from .listing import list_faults
 
 OPERATIONS = ("read", "write", "permission", "swap", "send", "operation")
 """The operation types that `After` can count. ``operation`` counts all memory operations, and ``send`` messages."""
+_TIME_FIELDS = "at", "until", "slow"
+F = TypeVar("F")
 
 
-def _refuse_text(fault: Any) -> None:
-    """Raise UsageError if a field that takes no text has some. It is a likely slip, because the commands take text."""
+def _read_text(fault: Any) -> None:
+    """Convert the times with a unit. Other text is a likely slip, because the commands take text, and is refused."""
     for field in fields(fault):
-        value = getattr(fault, field.name)
-        if isinstance(value, str) and "str" not in str(field.type):
+        if not isinstance(value := getattr(fault, field.name), str) or "str" in str(field.type):
+            continue
+        if field.name not in _TIME_FIELDS or "float" not in str(field.type) or not re.fullmatch(r"\d.*[a-z]", value):
             raise UsageError(f"{type(fault).__name__}({field.name}={value!r}) takes no text; pass {field.type}")
+        object.__setattr__(fault, field.name, parse_time(value))
+
+
+def in_plain_times(fault: F, milliseconds_per_unit: float) -> F:
+    """Return a fault with each time that has a unit converted to an engine's plain numbers."""
+    times = ((name, getattr(fault, name, None)) for name in _TIME_FIELDS)
+    plain = {name: time / milliseconds_per_unit for name, time in times if isinstance(time, Milliseconds)}
+    return replace(fault, **plain) if plain else fault  # type: ignore[type-var]
 
 
 @dataclass(frozen=True)
@@ -48,7 +62,7 @@ class After:
     count: int
 
     def __post_init__(self) -> None:
-        _refuse_text(self)
+        _read_text(self)
         if self.operation not in OPERATIONS:
             raise UsageError(f"there is no operation {self.operation!r} to crash at; use {', '.join(OPERATIONS)}")
         if self.count < 1:
@@ -73,7 +87,7 @@ class Crash:
     at: float | After = 0.0
 
     def __post_init__(self) -> None:
-        _refuse_text(self)
+        _read_text(self)
         if (self.process is None) == (self.memory is None):
             raise UsageError("a crash must name either a process or a memory")
         if not isinstance(self.at, After) and not 0 <= self.at < math.inf:
@@ -104,7 +118,7 @@ class Restart:
     writes: int | None = None
 
     def __post_init__(self) -> None:
-        _refuse_text(self)
+        _read_text(self)
         if not 0 <= self.at < math.inf:
             raise UsageError(f"a process cannot restart at time {self.at:g}; times count from 0")
         if self.writes is not None and self.writes < 0:
@@ -123,12 +137,32 @@ class Pause:
     until: float
 
     def __post_init__(self) -> None:
-        _refuse_text(self)
+        _read_text(self)
         if not 0 <= self.at < self.until < math.inf:
             raise UsageError(f"a pause must end after it starts, so it cannot last from {self.at:g} to {self.until:g}")
 
     def __str__(self) -> str:
         return f"p{self.process}@{self.at:g}-{self.until:g}"
+
+
+@dataclass(frozen=True)
+class Down:
+    """A crash of a process at time ``at``, and its restart with its stable storage at time ``until``.
+
+    The messages that reach it in between are lost. With ``at=0``, the process joins late, which is no restart.
+    """
+
+    process: int
+    at: float
+    until: float
+
+    def __post_init__(self) -> None:
+        _read_text(self)
+        if not 0 <= self.at < self.until < math.inf:
+            raise UsageError(f"a process must come up after it goes down, so not from {self.at:g} to {self.until:g}")
+
+    def __str__(self) -> str:
+        return f"p{self.process}@{self.at:g}-{self.until:g}:down"
 
 
 @dataclass(frozen=True)
@@ -147,7 +181,7 @@ class Byzantine:
     behaviour: type[Behaviour] | str
 
     def __post_init__(self) -> None:
-        _refuse_text(self)
+        _read_text(self)
         if isinstance(self.behaviour, str) and ":" in self.behaviour:  # another node may lack the file
             object.__setattr__(self, "behaviour", self.does)
         if not issubclass(self.does, Behaviour):
@@ -186,7 +220,7 @@ class LostCompletion:
     at: After
 
     def __post_init__(self) -> None:
-        _refuse_text(self)
+        _read_text(self)
         if self.at.operation == "send":
             raise UsageError(f"fault {self}: a message has no completion; name an operation on the memory")
 
@@ -209,7 +243,7 @@ class ClockSkew:
     until: float
 
     def __post_init__(self) -> None:
-        _refuse_text(self)
+        _read_text(self)
         if not 0 < self.rate < math.inf:
             raise UsageError(f"a clock cannot run at {self.rate:g} times its rate; give a rate above 0")
         if not 0 < self.until < math.inf:
@@ -239,7 +273,7 @@ class Partition:
     one_way: bool = False
 
     def __post_init__(self) -> None:
-        _refuse_text(self)
+        _read_text(self)
         if any(isinstance(side, str) or not all(isinstance(party, str) for party in side) for side in self.sides):
             raise UsageError('each side of a partition is a tuple of names, as in (("p0",), ("p1", "node2"))')
         named = Counter(party for side in self.sides for party in side)
@@ -291,7 +325,7 @@ class MachineCrash:
     at: float = 0.0
 
     def __post_init__(self) -> None:
-        _refuse_text(self)
+        _read_text(self)
 
     def __str__(self) -> str:
         return f"node{self.machine}@{self.at:g}"
@@ -307,131 +341,36 @@ class CrashSet:
         fraction: the fraction of all processes that crash. With ``worst``, None means as many as the graph is known to
             tolerate.
         at: the time of the crashes, or an `After` trigger, for which each process counts its own operations.
+        until: if set, the processes are only `Down`, and come up at this time.
     """
 
     choice: str
     fraction: float | None = None
     at: float | After = 0.0
+    until: float | None = None
 
     def __post_init__(self) -> None:
-        _refuse_text(self)
+        _read_text(self)
         if self.choice not in ("random", "worst"):
             raise UsageError(f'a set of crashes is "random" or "worst", not {self.choice!r}')
         if self.choice == "random" and self.fraction is None:
             raise UsageError("random crashes need the fraction of the processes that crash, as in random:0.6")
+        if self.until is not None and isinstance(self.at, After):
+            raise UsageError("processes go down at a time, not after an operation; write random:0.3@100-300:down")
 
     def __str__(self) -> str:
         fraction = "" if self.fraction is None else f":{self.fraction:g}"
-        return f"{self.choice}{fraction}@{self.at if isinstance(self.at, After) else f'{self.at:g}'}"
+        until = "" if self.until is None else f"-{self.until:g}:down"
+        return f"{self.choice}{fraction}@{self.at if isinstance(self.at, After) else f'{self.at:g}'}{until}"
 
     def is_unmet_by(self, crashed: int) -> bool:
         """Return whether the set asks for crashes and has selected nobody. A fraction of 0 asks for none."""
         return not crashed and self.fraction != 0
 
 
-Fault = Crash | Restart | Pause | Byzantine | LostCompletion | ClockSkew | Partition
+Fault = Crash | Restart | Down | Pause | Byzantine | LostCompletion | ClockSkew | Partition
 
-_CRASH = re.compile(r"([pm])(\d+)@(?:([a-z]+):(\d+)|(\d+(?:\.\d+)?))")
-_CRASH_SET = re.compile(r"(random|worst)(?::(\d*\.?\d+))?(?:@(?:([a-z]+):(\d+)|(\d+(?:\.\d+)?)))?")
-_RESTART = re.compile(r"p(\d+)@(\d+(?:\.\d+)?):restart(?::(\d+))?")
-_MACHINE = re.compile(r"node(\d+)@(\d+(?:\.\d+)?)")
-_PAUSE = re.compile(r"p(\d+)@(\d+(?:\.\d+)?)-(\d+(?:\.\d+)?)")
-_PARTITION = re.compile(r"([^@]+)@(\d+(?:\.\d+)?)-(\d+(?:\.\d+)?)(?:\+(\d+(?:\.\d+)?))?")
-_RANGE = re.compile(r"([pm])(\d{1,5})-\1(\d{1,5})")  # no run has a higher number
 _PARTY = re.compile(r"([pm]|node)(\d+)")
-
-
-def parse_crashes(text: str) -> list[Crash | Restart | MachineCrash]:
-    """Parse a list of crashes and restarts, such as ``p0@write:2,m2@0,p1@4:restart,node1@3``.
-
-    Raises:
-        UsageError: an item is not a valid crash or restart.
-    """
-    crashes: list[Crash | Restart | MachineCrash] = []
-    for part in filter(None, (part.strip() for part in text.split(","))):
-        if machine := _MACHINE.fullmatch(part):
-            crashes.append(MachineCrash(int(machine[1]), float(machine[2])))
-            continue
-        if restart := _RESTART.fullmatch(part):
-            crashes.append(Restart(int(restart[1]), float(restart[2]), int(restart[3]) if restart[3] else None))
-            continue
-        match = _CRASH.fullmatch(part)
-        if match is None:
-            raise UsageError(
-                f"{part!r} is not a crash; write p0@write:2 (after an operation), m2@0 (at a time), p1@4:restart "
-                "(a restart at a time), node1@3 (a whole node) or random:0.6@0 (a fraction of the processes)"
-            )
-        kind, number, operation, count, time = match.groups()
-        at: float | After = After(operation, int(count)) if operation else float(time)
-        crashes.append(Crash(process=int(number), at=at) if kind == "p" else Crash(memory=int(number), at=at))
-    return crashes
-
-
-def parse_crash_sets(text: str, fraction: float | None) -> list[Crash | Restart | MachineCrash | CrashSet]:
-    """Parse what `parse_crashes` does, and sets such as ``worst`` or ``random:0.1@swap:3``.
-
-    Args:
-        fraction: that of the sets which state none.
-    """
-    crashes: list[Crash | Restart | MachineCrash | CrashSet] = []
-    is_fraction_used = False
-    for part in text.split(","):
-        if (match := _CRASH_SET.fullmatch(part.strip())) is None:
-            crashes += parse_crashes(part)
-            continue
-        choice, own_fraction, operation, count, time = match.groups()
-        at: float | After = After(operation, int(count)) if operation else float(time or 0)
-        crashes.append(CrashSet(choice, float(own_fraction) if own_fraction else fraction, at))
-        is_fraction_used |= not own_fraction
-    if fraction is not None and not is_fraction_used:
-        raise UsageError("--fraction needs --crash random or --crash worst, without a fraction of its own")
-    return crashes
-
-
-def parse_pauses(text: str) -> list[Pause]:
-    """Parse a comma-separated list of pauses, such as ``p0@3-9``.
-
-    Raises:
-        UsageError: an item is not a valid pause.
-    """
-    pauses = []
-    for part in filter(None, (part.strip() for part in text.split(","))):
-        match = _PAUSE.fullmatch(part)
-        if match is None:
-            raise UsageError(f"{part!r} is not a pause; write p0@3-9 (from time 3 to time 9)")
-        process, at, until = match.groups()
-        pauses.append(Pause(int(process), float(at), float(until)))
-    return pauses
-
-
-def parse_partitions(text: str) -> list[Partition]:
-    """Parse a list of partitions, such as ``p0,m0|p1,p2@1-4; node0|node1@6-8+0.5; node0>node1@1-4``.
-
-    Raises:
-        UsageError: an item is not a valid partition.
-    """
-    partitions = []
-    for part in filter(None, (part.strip() for part in text.split(";"))):
-        match = _PARTITION.fullmatch(part)
-        if match is None:
-            raise UsageError(
-                f"{part!r} is not a partition; write p0,m0|p1,p2,m1,m2@1-4 (from time 1 to time 4), or end it with "
-                "@1-4+2 to add a latency of 2 instead"
-            )
-        sides, at, until, slow = match.groups()
-        named = tuple(tuple(_parse_side(side)) for side in re.split("[|>]", sides))
-        late = None if slow is None else float(slow)
-        partitions.append(Partition(named, float(at), float(until), late, one_way=">" in sides))
-    return partitions
-
-
-def _parse_side(text: str) -> Iterator[str]:
-    """Yield the names on one side of a partition, such as ``p0-p499,m3``."""
-    for name in map(str.strip, text.split(",")):
-        if (match := _RANGE.fullmatch(name)) and (numbers := range(int(match[2]), int(match[3]) + 1)):
-            yield from (f"{match[1]}{number}" for number in numbers)
-        else:
-            yield name
 
 
 def expand_node_faults(faults: Iterable[Fault | MachineCrash], machines: Sequence[Sequence[str]]) -> Iterator[Fault]:
@@ -470,7 +409,7 @@ def expand_node_faults(faults: Iterable[Fault | MachineCrash], machines: Sequenc
 def check_faults(faults: Iterable[Fault], processes: int, memories: int) -> None:
     """Raise UsageError if a fault names a party that does not exist, or duplicates or overlaps another fault."""
     known: set[str] = set()
-    paused: dict[int, list[Pause]] = {}
+    stops: dict[int, list[Pause | Down | Restart]] = {}
     for fault in faults:
         if isinstance(fault, str):
             raise UsageError("a fault is given as text; pass a list of objects, such as [Crash(process=0)]")
@@ -493,14 +432,22 @@ def check_faults(faults: Iterable[Fault], processes: int, memories: int) -> None
                 duplicate_error = f"process {process} cannot lose memory {memory} twice; remove one of the faults"
             case ClockSkew(process):
                 duplicate_error = f"the clock of process {process} is given two rates; give one"
-            case Pause():
-                for other in paused.setdefault(fault.process, []):
-                    if fault.at <= other.until and other.at <= fault.until:
-                        raise UsageError(f"pauses {other} and {fault} overlap; merge them, or leave time in between")
-                paused[fault.process].append(fault)
+            case Pause() | Down() | Restart():
+                for other in stops.setdefault(fault.process, []):
+                    _refuse_overlap(other, fault)
+                stops[fault.process].append(fault)
         if duplicate_error and duplicate_error in known:
             raise UsageError(duplicate_error)
         known.add(duplicate_error)
+
+
+def _refuse_overlap(one: Pause | Down | Restart, other: Pause | Down | Restart) -> None:
+    kinds = {type(one), type(other)}
+    if Restart in kinds and Down not in kinds:  # a paused process restarts when it resumes
+        return
+    if one.at <= getattr(other, "until", other.at) and other.at <= getattr(one, "until", one.at):
+        what = "pauses" if kinds == {Pause} else "faults"
+        raise UsageError(f"{what} {one} and {other} overlap; merge them, or leave time in between")
 
 
 def _named_parties(fault: Fault, processes: int, memories: int) -> Iterator[tuple[str, int, int]]:

@@ -10,7 +10,7 @@ from rayrdma.clusters.attack import Processes, attack
 from rayrdma.clusters.spectral import spectrum
 from rayrdma.clusters.tolerance import MAX_SOLVER_PROCESSES, hbo_tolerance
 from rayrdma.clusters.topology import Topology
-from rayrdma.laboratory.faults.plan import Byzantine, Crash, CrashSet, Fault
+from rayrdma.laboratory.faults.plan import After, Byzantine, Crash, CrashSet, Down, Fault
 from rayrdma.laboratory.simulator.batch import kernels
 from rayrdma.model.errors import UsageError
 
@@ -20,7 +20,7 @@ SEED_LIMIT = 2**63
 
 def choose_crashes(
     crash_set: CrashSet, others: Sequence[Fault], n: int, topology: Topology | None, seed: int
-) -> list[Crash]:
+) -> list[Crash] | list[Down]:
     """Return the crashes of a set. They leave out the processes that ``others`` crash or make Byzantine.
 
     Raises:
@@ -35,6 +35,9 @@ def choose_crashes(
         raise UsageError("the worst crashes depend on a graph; give a topology, or choose random ones")
     else:
         chosen = {*correct} - {*worst_survivors(topology, crash_set.fraction, seed % SEED_LIMIT).tolist()}
+    if crash_set.until is not None:
+        assert not isinstance(crash_set.at, After)
+        return [Down(process, crash_set.at, crash_set.until) for process in sorted(chosen)]
     if len(chosen) == len(correct):
         raise UsageError(f"these faults leave none of the {n} processes correct; lower the fraction that crashes")
     return [Crash(process=process, at=crash_set.at) for process in sorted(chosen)]

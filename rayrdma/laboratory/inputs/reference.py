@@ -138,7 +138,8 @@ def check_protocol(protocol: object) -> type[Protocol]:
     if not isinstance(protocol, type) or not issubclass(protocol, Protocol):
         raise UsageError(f"{_name(protocol)} is not a protocol; subclass rayrdma.Protocol")
     if inspect.isabstract(protocol):
-        raise UsageError(f"{_name(protocol)} is an incomplete protocol; define 'async def propose(self, value)'")
+        method = "serve(self)" if "serve" in protocol.__abstractmethods__ else "propose(self, value)"
+        raise UsageError(f"{_name(protocol)} is an incomplete protocol; define 'async def {method}'")
     if not inspect.iscoroutinefunction(protocol.propose):
         raise UsageError(f"{_name(protocol)}.propose must be a coroutine; write 'async def propose(self, value)'")
     if not isinstance(getattr(protocol, "name", None), str):
@@ -152,6 +153,8 @@ def check_protocol(protocol: object) -> type[Protocol]:
             )
     if not _are_checks(getattr(protocol, "checks", ())):
         raise UsageError(f"{_name(protocol)}.checks is not a tuple of functions; write: checks = (my_check,)")
+    if not _are_checks(protocol.metrics):
+        raise UsageError(f"{_name(protocol)}.metrics is not a tuple of functions; write: metrics = (my_metric,)")
     if not _are_checks(protocol.problem):
         raise UsageError(
             f"{_name(protocol)}.problem is not a tuple of functions; "

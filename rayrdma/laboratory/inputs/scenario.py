@@ -10,8 +10,9 @@ from rayrdma.clusters.needs import ANY, Needs
 from rayrdma.clusters.placement import Placement
 from rayrdma.laboratory.faults.behaviour import Behaviour
 from rayrdma.laboratory.faults.byzantine import check_behaviour_fits
-from rayrdma.laboratory.faults.plan import Byzantine, CrashSet, Fault, MachineCrash, check_faults
+from rayrdma.laboratory.faults.plan import Byzantine, CrashSet, Down, Fault, MachineCrash, check_faults
 from rayrdma.laboratory.inputs.event_limit import default_event_limit
+from rayrdma.laboratory.links import Links
 from rayrdma.laboratory.log_harness.replicated_log import ReplicatedLog
 from rayrdma.model.boundary import check_declared_types
 from rayrdma.model.errors import UsageError
@@ -65,6 +66,8 @@ class Scenario:
     max_events: int | None = None
     empty_faults: tuple[CrashSet | MachineCrash, ...] = ()
     watches_files: bool = False
+    duration: float | None = None
+    links: Links | None = None
 
     def __post_init__(self) -> None:
         if not self.inputs:
@@ -108,6 +111,10 @@ class Scenario:
             raise UsageError(f"a run cannot have {self.rounds} rounds; use at least 1")
         if not self.timeout > 0:
             raise UsageError(f"a timeout of {self.timeout:g} s is invalid; use more than 0 seconds")
+        if self.duration is not None and not 0 < self.duration < math.inf:
+            raise UsageError(f"a duration of {self.duration:g} ms is invalid; use more than 0, as in --duration 2s")
+        if not isinstance(self.links, Links | None):
+            raise UsageError(f"{self.links!r} does not describe links; pass rayrdma.Links(latency=2, loss=0.01)")
         if self.register_bytes is not None and self.register_bytes < 1:
             raise UsageError(
                 f"a register cannot have {self.register_bytes} bytes; use at least 1 (--register-bytes 256)"
@@ -117,7 +124,11 @@ class Scenario:
         check_choice("schedule", self.schedule, SCHEDULES)
         check_choice("transport", self.transport, TRANSPORTS)
         check_faults(self.faults, self.n, self.memories)
-        for behaviour in self.byzantine().values():
+        byzantine = self.byzantine()
+        for fault in self.faults:
+            if isinstance(fault, Down) and fault.process in byzantine:
+                raise UsageError(f"fault {fault}: a Byzantine process does not go down; let its behaviour sleep")
+        for behaviour in byzantine.values():
             check_behaviour_fits(behaviour, self.protocol)
         check_declared_types(*self.protocol.messages, *{region.of: None for region in self.regions()})
 

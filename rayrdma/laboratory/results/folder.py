@@ -10,7 +10,7 @@ import os
 import re
 import shlex
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -35,12 +35,13 @@ class RunFolder:
             parent.mkdir(parents=True, exist_ok=True)
             self.path = _make_unique(parent, time.strftime("%Y%m%d-%H%M%S"))
 
-    def write(self, file: str, content: bytes) -> None:
-        """Write a file atomically, replacing any previous content."""
+    def write(self, file: str, content: bytes | Iterable[bytes]) -> None:
+        """Write a file atomically, whole or from pieces, replacing any previous content."""
         path = self.path / file
         with _writing(path):
             unfinished = path.with_name(f".{file}.unfinished")
-            unfinished.write_bytes(content)
+            with unfinished.open("wb") as stream:
+                stream.writelines([content] if isinstance(content, bytes) else content)
             os.replace(unfinished, path)
 
     def append(self, file: str, content: bytes) -> None:

@@ -19,26 +19,36 @@ from msgspec import structs
 from rayrdma.installed import versions
 from rayrdma.laboratory.checks.locate import locate_violation
 from rayrdma.laboratory.checks.observation import Observation, cached_per_observation
-from rayrdma.laboratory.checks.registry import NOT_REACHED, Checked, name_of, reads_whole_trace, run_checks
+from rayrdma.laboratory.checks.registry import (
+    NOT_REACHED,
+    Checked,
+    demands_trace,
+    name_of,
+    reads_whole_trace,
+    run_checks,
+)
 from rayrdma.laboratory.costs import Costs
-from rayrdma.laboratory.faults.plan import Crash, Fault, Restart
+from rayrdma.laboratory.faults.plan import Crash, Down, Fault, Restart
 from rayrdma.laboratory.faults.tolerance import has_graph_tolerance, tolerance_on, unmet_condition
 from rayrdma.laboratory.inputs.scenario import Scenario
+from rayrdma.laboratory.metrics import Metrics, average, measure
+from rayrdma.laboratory.samples import SampleBook, encode_samples
 from rayrdma.laboratory.simulator.budget import fits, rare_collections
 from rayrdma.laboratory.simulator.engine import Choices, SimulatedRound, simulate
 from rayrdma.laboratory.simulator.tracing import Readers
 from rayrdma.laboratory.simulator.watchdog import Watchdog
-from rayrdma.model.errors import NotWritten
+from rayrdma.model.errors import NotWritten, ProtocolError
 from rayrdma.model.protocol import tolerated_failures
 
 from .folder import RunFolder
 from .replay import encode_replay
-from .result import DECIDED, DONE, Cause, CheckResult, Result, Round, summarize_round
+from .result import BLOCKED, DECIDED, DONE, Cause, CheckResult, Result, Round, summarize_round
 from .trace_file import TraceFile
 from .verdict import Judgement, excused, judge
 
 SIMULATED = "simulated"
 RESULT, TRACE, REPLAY, DIAGRAM = "result.json", "trace.jsonl", "replay.json", "diagram.html"
+SAMPLES = "samples.json"
 DIAGRAM_BYTES_PER_EVENT = 500
 """A diagram shows only a part of a long trace, but pairs the events of all of it."""
 
@@ -104,6 +114,8 @@ class Recording:
         self._last_events = 0
         self._last: Observation | None = None
         self._checked: list[Checked] = []
+        self._samples = SampleBook()
+        self._metrics: list[Metrics] = []
 
     @property
     def rounds(self) -> int:
@@ -145,7 +157,21 @@ class Recording:
         self._recorded_rounds.append(_RecordedRound(summary, choices, trace_file.size, trace_file.digest))
         self._last, self._checked = observation, checked
         self.judgement = judge(observation, checked, ended)
+        self._measure(observation)
         return self.judgement.verdict in (DECIDED, DONE)
+
+    def _measure(self, observation: Observation) -> None:
+        self._samples.merge({name: each for name, each in observation.samples.items() if not name.startswith("_")})
+        if not observation.protocol.metrics:
+            return
+        try:
+            with Watchdog():
+                has_trace = self.scenario.trace or demands_trace(observation.protocol)
+                self._metrics.append(measure(observation, has_trace))
+        except ProtocolError:
+            # A round that was violated or cut short may lack what a metric expects, and its verdict matters more.
+            if self.judgement.verdict in (DECIDED, DONE, BLOCKED):
+                raise
 
     def add_simulated(self, simulated: SimulatedRound) -> bool:
         """Record a simulated round as `add` does, together with the faults that have not struck."""
@@ -207,6 +233,9 @@ class Recording:
             folder=str(self._folder.path) if self._folder is not None else None,
             diagram=str(self._folder.path / DIAGRAM) if self._folder and last and self._draws else None,
             refused_by_devices=dict(sum((Counter(round.refused_by_devices) for round in rounds), Counter())),
+            samples=dict(self._samples),
+            metrics=average(self._metrics),
+            links=str(scenario.links or ""),
             costs=costs,
             first_decision_costs=first_decision_costs,
         )
@@ -276,6 +305,8 @@ class Recording:
             self._folder.write(REPLAY, encode_replay(self.scenario, choices, self.trace_sha256, versions()))
         self._draws = self._draws and self._has_memory_to_draw()
         result = self.result()
+        if self._samples:
+            self._folder.write(SAMPLES, encode_samples(self._samples))
         self._folder.write(RESULT, result.json())
         if result.diagram is not None and self._last is not None:
             from .diagram import page  # imported late: the many actors that import this module never draw
@@ -338,9 +369,14 @@ def _guarantee_note(scenario: Scenario) -> str:
     # On a shared-memory graph the limit is only the worst case, and this graph may tolerate more, so add no note.
     if len(scenario.byzantine()) > limit and scenario.graph is None:
         return f"{scenario.protocol.name} promises nothing if more than {limit} of {scenario.n} processes are Byzantine"
-    if any(isinstance(fault, Restart) for fault in scenario.faults) and not scenario.protocol.recovers:
+    restarts = any(isinstance(fault, Restart) or (isinstance(fault, Down) and fault.at) for fault in scenario.faults)
+    if restarts and not scenario.protocol.recovers:
         return f"{scenario.protocol.name} promises nothing if processes restart"
     loses_memory = any(isinstance(fault, Crash) and fault.memory is not None for fault in scenario.faults)
     if loses_memory and has_graph_tolerance(scenario.protocol):
         return f"{scenario.protocol.name} may block if a memory crashes"
+    has_loss = scenario.links is not None and scenario.links.loss
+    is_built_in = scenario.protocol.__module__.startswith("rayrdma.")
+    if is_built_in and (has_loss or any(isinstance(fault, Down) for fault in scenario.faults)):
+        return f"{scenario.protocol.name} assumes reliable links, and may block if messages are lost"
     return ""

@@ -10,10 +10,22 @@ from typing import Any
 import msgspec
 
 from rayrdma.laboratory.faults.byzantine import resolve_behaviour
-from rayrdma.laboratory.faults.plan import Byzantine, ClockSkew, Crash, Fault, LostCompletion, Partition, Pause, Restart
+from rayrdma.laboratory.faults.plan import (
+    Byzantine,
+    ClockSkew,
+    Crash,
+    Down,
+    Fault,
+    LostCompletion,
+    Partition,
+    Pause,
+    Restart,
+)
 from rayrdma.laboratory.inputs.reference import LOGS, reference_to, resolve
 from rayrdma.laboratory.inputs.scenario import Scenario
+from rayrdma.laboratory.links import Links
 from rayrdma.laboratory.simulator.engine import Choices
+from rayrdma.laboratory.sites import Sites
 from rayrdma.model.errors import ProtocolError, RayrdmaError, UsageError
 from rayrdma.model.graph import Graph
 from rayrdma.model.regions import Value
@@ -54,12 +66,13 @@ class PlannedFault(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkno
     clock_skew: ClockSkew | None = None
     partition: Partition | None = None
     restart: Restart | None = None
+    down: Down | None = None
 
     def __post_init__(self) -> None:
         if sum(planned is not None for planned in msgspec.structs.astuple(self)) != 1:
             raise ValueError(
                 "a fault must be exactly one of a crash, a restart, a pause, a Byzantine process, a lost completion, "
-                "a clock skew or a partition"
+                "a clock skew, a partition or a downtime"
             )
 
     def fault(self, renamed: Mapping[str, str]) -> Fault:
@@ -78,8 +91,20 @@ FAULT_FIELDS: dict[type[Fault], str] = {
     ClockSkew: "clock_skew",
     Partition: "partition",
     Restart: "restart",
+    Down: "down",
 }
 """Maps each fault type to the `PlannedFault` field that holds it."""
+
+
+class RecordedLinks(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The fields of `Links` in a replay file, which holds a matrix of latencies itself instead of its file's name."""
+
+    latency: float | Sites
+    jitter: float
+    loss: float
+    bandwidth: float | None
+    cpu: float
+    ordered: bool
 
 
 class ReplayHeader(msgspec.Struct, frozen=True):
@@ -112,6 +137,8 @@ class Replay(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     versions: dict[str, str]
     format: str = FORMAT
     version: int = VERSION
+    duration: float | msgspec.UnsetType = msgspec.UNSET
+    links: RecordedLinks | msgspec.UnsetType = msgspec.UNSET
 
     def scenario(self, renamed: Mapping[str, str] = NO_RENAMES) -> Scenario:
         """Return the recorded scenario. ``renamed`` maps recorded behaviour names to the names to use instead.
@@ -129,6 +156,8 @@ class Replay(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             schedule=self.schedule,
             register_bytes=self.register_bytes,
             graph=self.graph,
+            duration=self.duration or None,
+            links=Links(*msgspec.structs.astuple(self.links)) if self.links else None,
         )
 
 
@@ -146,6 +175,8 @@ def encode_replay(scenario: Scenario, choices: list[Choices], trace_sha256: str,
         choices=choices,
         trace_sha256=trace_sha256,
         versions=versions,
+        duration=scenario.duration or msgspec.UNSET,
+        links=RecordedLinks(**vars(scenario.links)) if scenario.links else msgspec.UNSET,
     )
     return msgspec.json.encode(replay)
 

@@ -14,6 +14,7 @@ import msgspec
 
 from rayrdma.laboratory.checks.observation import Observation
 from rayrdma.laboratory.costs import Costs
+from rayrdma.laboratory.samples import Samples
 from rayrdma.model.equality import value_key
 from rayrdma.model.trace import as_json_value
 
@@ -27,6 +28,7 @@ class Cause(StrEnum):
 
     DECIDED = "decided"
     COMPLETED = "completed"
+    DURATION = "duration"
     NO_DECISION_REQUIRED = "no-decision-required"
     VIOLATION = "violation"
     WAITING = "waiting"
@@ -52,6 +54,7 @@ class Cause(StrEnum):
 _VERDICTS = {
     Cause.DECIDED: DECIDED,
     Cause.COMPLETED: DONE,
+    Cause.DURATION: DONE,
     Cause.NO_DECISION_REQUIRED: DONE,
     Cause.VIOLATION: VIOLATED,
     Cause.WAITING: BLOCKED,
@@ -126,9 +129,9 @@ class Result(msgspec.Struct, frozen=True):
             the given operation, or the set or node contains nobody.
         verdict: ``decided``, ``done``, ``violated``, ``blocked`` or ``unknown``.
         reason: a one-line explanation of the verdict. For a blocked run, the wait that can never end.
-        cause: the reason as data, an enum whose members equal their text. ``done`` has the causes ``completed`` and
-            ``no-decision-required``; ``blocked`` has ``waiting``, ``all-crashed`` and ``all-settled``; ``unknown`` has
-            ``lost``, ``cut-off``, ``event-limit``, ``memory-limit``, ``round-limit``, ``still-active``,
+        cause: the reason as data, an enum whose members equal their text. ``done`` has the causes ``completed``,
+            ``duration`` and ``no-decision-required``; ``blocked`` has ``waiting``, ``all-crashed`` and ``all-settled``;
+            ``unknown`` has ``lost``, ``cut-off``, ``event-limit``, ``memory-limit``, ``round-limit``, ``still-active``,
             ``slow-actor``, ``own-code``, ``check-not-run`` and ``stopped``. The others are ``decided`` and
             ``violation``.
         losses: one line for each unplanned loss of a process, a memory, a node or a link, over all rounds.
@@ -143,6 +146,10 @@ class Result(msgspec.Struct, frozen=True):
         check_results: every check of the protocol, also those that were not run, as of the last round.
         costs: the `Costs` of the last round, until its end. None if no round has ended.
         first_decision_costs: those until the first decision of that round. None if no process decided in it.
+        samples: the numbers that correct processes have noted in all rounds, by name. The JSON form has their
+            summaries. A name that starts with an underscore is only for checks and metrics, and is left out.
+        metrics: the protocol's metrics by name, as means over the rounds. One without a finite value is None.
+        links: the settings of the links, or an empty string if the run had none.
         folder: the path of the run folder, or None if nothing was written.
         diagram: the path of the space-time diagram of the last round, or None if none was written.
     """
@@ -186,6 +193,9 @@ class Result(msgspec.Struct, frozen=True):
     cause: Cause = Cause.STOPPED
     losses: list[str] = []
     excused: dict[str, str] = {}
+    samples: dict[str, Samples] = {}
+    metrics: dict[str, float | None] = {}
+    links: str = ""
 
     @property
     def exit_code(self) -> int:
@@ -203,9 +213,10 @@ def exit_code_of(verdict: str, untested: Sequence[str]) -> int:
 
 
 def with_json_decisions(result: Result) -> Result:
-    """Return a result that JSON can hold, even if the processes decided a Byzantine process's value."""
+    """Return a result that JSON can hold: with summaries of its samples, and with any value that was decided."""
     decisions = {process: as_json_value(value) for process, value in result.decisions.items()}
-    return msgspec.structs.replace(result, decisions=decisions)
+    summaries = {name: samples.summary() for name, samples in result.samples.items()}
+    return msgspec.structs.replace(result, decisions=decisions, samples=summaries)
 
 
 def summarize_round(observation: Observation, live: bool) -> Round:

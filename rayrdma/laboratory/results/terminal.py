@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from itertools import islice
 
 from rich.console import Console
 
@@ -14,7 +15,7 @@ from rayrdma.terminal import show_facts
 
 from .folder import full_path
 from .quantities import format_count, format_party_counts, percentile, round_trips, seconds
-from .result import BLOCKED, DECIDED, DONE, UNKNOWN, VIOLATED, Result, group_by_value
+from .result import BLOCKED, DECIDED, DONE, UNKNOWN, VIOLATED, Cause, Result, group_by_value
 from .verdict import describe_excused
 
 COLOURS = {DECIDED: "green", DONE: "green", VIOLATED: "red", BLOCKED: "yellow", UNKNOWN: "yellow"}
@@ -35,7 +36,7 @@ def headline(verdict: str, never_struck: Sequence[str]) -> tuple[str, str]:
 
 
 def _result_rows(result: Result) -> Iterator[tuple[str, str]]:
-    if result.verdict not in (DECIDED, DONE):
+    if result.verdict not in (DECIDED, DONE) or result.cause is Cause.DURATION:
         yield from (("why", why) for why in result.violations or [result.reason])
     if result.slots:
         yield from _log_rows(result)
@@ -44,7 +45,7 @@ def _result_rows(result: Result) -> Iterator[tuple[str, str]]:
     if result.verdict == DECIDED and result.excused:
         yield "undecided", "; ".join(describe_excused(result.excused))
     stops = [round.stopped_at for round in result.round_log if round.stopped_at is not None]
-    if stops and result.verdict in (DECIDED, DONE):
+    if stops and result.verdict in (DECIDED, DONE) and result.cause is not Cause.DURATION:
         when = seconds(stops[-1]) if result.engine == "ray" else format_count(int(stops[-1]), "delay")
         yield "stopped", f"after {when}; any later steps were not run"
     times = [round.first_decision_seconds for round in result.round_log if round.first_decision_seconds is not None]
@@ -56,6 +57,7 @@ def _result_rows(result: Result) -> Iterator[tuple[str, str]]:
     if taken := [round.rounds_taken for round in result.round_log if round.rounds_taken]:
         mean, p99_rounds = sum(taken) / len(taken), percentile(taken, 99)
         yield "randomised", f"{mean:.3g} rounds to decide on average, p99 {p99_rounds:g}, at most {max(taken)}"
+    yield from _measurement_rows(result)
     if result.costs is not None:
         yield "costs", _describe_costs(result.costs, result.first_decision_costs)
     yield "parties", f"{format_party_counts(result.processes, result.clients, result.memories)}, engine {result.engine}"
@@ -65,6 +67,8 @@ def _result_rows(result: Result) -> Iterator[tuple[str, str]]:
         yield "topology", result.topology
     if result.names:
         yield "names", list_briefly([f"{process} = {name}" for process, name in result.names.items()])
+    if result.links:
+        yield "links", f"{result.links} (a model; times in ms)"
     yield "rounds", f"{result.rounds}, seed {result.seed}"
     never_struck = set(result.never_struck)
     faults = [f"{fault} (never triggered)" if fault in never_struck else fault for fault in result.faults]
@@ -89,6 +93,16 @@ def _result_rows(result: Result) -> Iterator[tuple[str, str]]:
         yield "folder", full_path(result.folder)
     if result.diagram is not None:
         yield "diagram", full_path(result.diagram)
+
+
+def _measurement_rows(result: Result) -> Iterator[tuple[str, str]]:
+    for name, value in result.metrics.items():
+        yield "metric", f"{name} = {'no value' if value is None else f'{value:.6g}'}"
+    for name, samples in islice(result.samples.items(), MAX_FULL_LIST):
+        statistics = (f"{what} {value:.6g}" for what, value in samples.summary().items() if what != "count")
+        yield "samples", f"{name}: {len(samples):,}, {', '.join(statistics)}"
+    if len(result.samples) > MAX_FULL_LIST:
+        yield "samples", f"{len(result.samples) - MAX_FULL_LIST} more names, which --json prints"
 
 
 def _describe_costs(costs: Costs, until_decision: Costs | None) -> str:

@@ -72,6 +72,12 @@ def _find_cause(observation: Observation, checked: Sequence[Checked], ended: boo
     # A process that waits at a timeout may only be late, so the holdup comes before the waits.
     if observation.holdup is not None:
         return _HOLDUPS[observation.holdup]
+    # Servers wait for requests for ever, so with a duration only a missing decision is a sign of blocking.
+    is_timed = observation.has_run_its_duration or (
+        observation.duration is not None and observation.ended and not observation.protocol.decides
+    )
+    if is_timed and not observation._shortage:
+        return Cause.CHECK_NOT_RUN if _missed_checks(checked) else Cause.DURATION
     if blocked(observation):
         return Cause.ROUND_LIMIT if has_used_up_rounds(observation) else Cause.WAITING
     if not ended and observation._shortage:
@@ -111,6 +117,12 @@ def _explain(cause: Cause, observation: Observation, checked: Sequence[Checked])
             return f"the check {missed.check.__name__} could not run: {missed.not_run}"
         case Cause.MEMORY_LIMIT:
             return observation._shortage
+        case Cause.DURATION:
+            parts = [f"the round lasted its {observation.duration:g} ms"]
+            if not observation.has_run_its_duration:
+                parts += ["it came to rest before that", *_describe_waits(observation.undecided)]
+            elif observation.protocol.decides:
+                parts.append(_describe_decisions(observation) if observation.decisions else "no process decided")
         case Cause.DECIDED:
             parts = [_describe_decisions(observation), *describe_excused(excused(observation))]
         case Cause.WAITING | Cause.ROUND_LIMIT:

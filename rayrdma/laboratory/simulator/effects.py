@@ -10,17 +10,18 @@ from rayrdma.laboratory.faults.plan import (
     Byzantine,
     ClockSkew,
     Crash,
+    Down,
     Fault,
     LostCompletion,
     Partition,
     Pause,
     Restart,
 )
-from rayrdma.model.trace import Crashed, Event, LeaderChanged, Paused, Resumed
+from rayrdma.model.trace import CameUp, Crashed, Event, LeaderChanged, Paused, Resumed, WentDown
 
 from .kernel import Kernel
 
-BACKGROUND_EVENTS = frozenset((Crashed, Paused, Resumed, LeaderChanged))
+BACKGROUND_EVENTS = frozenset((Crashed, Paused, Resumed, WentDown, CameUp, LeaderChanged))
 """Trace events that occur even if no process is active any more, and so do not show that the run was in progress."""
 
 
@@ -95,15 +96,15 @@ def without_effect(faults: Sequence[Fault], kernel: Kernel, activity: Activity |
 def fault_had_effect(fault: Fault, kernel: Kernel, activity: Activity, all_finished: bool) -> bool:
     """Return whether one fault affected a finished kernel."""
     if isinstance(fault, Byzantine):  # a process that crashes at the start never runs its behaviour
-        return kernel.has_started(fault.process)
-    if isinstance(fault, Restart | LostCompletion | ClockSkew):
+        return kernel.processes[fault.process].has_started
+    if isinstance(fault, Restart | Down | LostCompletion | ClockSkew):
         return fault in kernel.world.struck
     if isinstance(fault, Partition):
         return fault not in activity.quiet_partitions
     if isinstance(fault, Pause):
         # An instance may begin in the middle of a pause, so the event can be later than the planned start.
         return any(
-            math.ceil(fault.at) <= time <= math.ceil(fault.until) and position < activity.last_position
+            math.floor(fault.at) <= time <= math.ceil(fault.until) and position < activity.last_position
             for time, position in activity.pauses.get(fault.process, ())
         )
     party = _party_of(fault)

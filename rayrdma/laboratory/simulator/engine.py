@@ -10,16 +10,16 @@ import gc
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Annotated, Any, TypeVar
 
 import msgspec
 
 from rayrdma.clusters.capacity import NotEnoughMemory
-from rayrdma.laboratory.checks.ending import ends_when_finished
+from rayrdma.laboratory.checks.ending import ends_when_finished, ends_with_clients
 from rayrdma.laboratory.checks.registry import has_invariants
 from rayrdma.laboratory.faults.network import Network
-from rayrdma.laboratory.faults.plan import Fault, Pause
-from rayrdma.laboratory.inputs.event_limit import EVENT_LIMIT, simulated_event_limit
+from rayrdma.laboratory.faults.plan import Down, Fault, Pause
+from rayrdma.laboratory.inputs.event_limit import EVENT_LIMIT, MAX_DEFAULT_EVENTS, simulated_event_limit
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.errors import UsageError
 
@@ -52,9 +52,10 @@ class Choices(msgspec.Struct, frozen=True, omit_defaults=True):
         holds_starts: whether a pause also holds back the first step and a restart. Files up to 0.5.0 lack this field.
         shortage: why the memory budget ended the round, if it did. The replay then has no verdict either.
         drains_starts: whether the tasks that a first step makes ready run at once. Files up to 0.5.0 lack this field.
+        resolution: the ticks of a delay. Files up to 0.5.0 lack this field.
     """
 
-    delays: list[int]
+    delays: list[int | float]
     leaderships: list[OmegaOutput]
     stabilises: int
     detection: int
@@ -63,6 +64,7 @@ class Choices(msgspec.Struct, frozen=True, omit_defaults=True):
     holds_starts: bool = False
     shortage: str = ""
     drains_starts: bool = False
+    resolution: Annotated[int, msgspec.Meta(ge=1)] = 1
 
     def schedule(self) -> Schedule:
         if self.order is not None:
@@ -90,7 +92,7 @@ class SimulatedRound(msgspec.Struct, frozen=True):
 
 def has_pauses(scenario: Scenario) -> bool:
     """Return whether a scenario has pauses, so that its recording must say what they hold back."""
-    return any(isinstance(fault, Pause) for fault in scenario.faults)
+    return any(isinstance(fault, Pause | Down) for fault in scenario.faults)
 
 
 def make_schedule(scenario: Scenario, round: int) -> Schedule:
@@ -111,6 +113,7 @@ def create_kernel(
     world: World | None = None,
     trace: bool = True,
     metered: Callable[[range], Iterable[int]] = iter,
+    resolution: int | None = None,
 ) -> K:
     """Create a kernel of class ``kind`` for one round of a scenario."""
     return kind(
@@ -126,6 +129,9 @@ def create_kernel(
         world=world,
         trace=trace,
         metered=metered,
+        links=scenario.links,
+        duration=scenario.duration,
+        resolution=resolution,
     )
 
 
@@ -181,7 +187,8 @@ class _Round:
         """Run the round. ``missing`` are the faults that have had no effect in earlier rounds."""
         scenario, replayed = self._scenario, self._replayed
         kind = Stepper if replayed is not None and replayed.order is not None else Kernel
-        kernel = create_kernel(kind, scenario, self._schedule, round, world, metered=self._budget.metered)
+        resolution = None if replayed is None else replayed.resolution
+        kernel = create_kernel(kind, scenario, self._schedule, round, world, True, self._budget.metered, resolution)
         kernel.holds_starts = has_pauses(scenario) if replayed is None else replayed.holds_starts
         kernel.drains_starts = replayed is None or replayed.drains_starts
         keeper = TraceKeeper(kernel, self._readers, scenario.faults)
@@ -216,9 +223,12 @@ class _Round:
             self._shortage = replayed.shortage
             return replayed
         scenario, protocol = self._scenario, self._scenario.protocol
-        limit = scenario.max_events or simulated_event_limit(scenario.n, scenario.memories)
+        is_timed = scenario.duration is not None
+        limit = MAX_DEFAULT_EVENTS if is_timed else simulated_event_limit(scenario.n, scenario.memories)
+        limit = scenario.max_events or limit
         # The invariants of a built-in protocol are also checked on what follows the end of its round.
-        kernel.run(limit, ends_when_finished(protocol) and not has_invariants(protocol), may_continue)
+        runs_on = is_timed or (has_invariants(protocol) and not ends_with_clients(protocol))
+        kernel.run(limit, ends_when_finished(protocol) and not runs_on, may_continue)
         if (recorder := self._recorder) is None:
             return None
         if not kernel.quiescent:  # a replay stops at the same event
@@ -231,6 +241,7 @@ class _Round:
             holds_starts=kernel.holds_starts,
             shortage=self._shortage,
             drains_starts=kernel.drains_starts,
+            resolution=kernel.resolution,
         )
 
     def _supervisor(self, kernel: Kernel, keeper: TraceKeeper) -> Callable[[], bool]:

@@ -1,4 +1,4 @@
-"""Fault injection in the simulator: crashes, pauses, lost completions, clock skew and Byzantine processes.
+"""Fault injection in the simulator: crashes, downtimes, pauses, lost completions, clock skew and Byzantine processes.
 
 An *instance* is one run of the protocol. A *lost completion* means that an operation takes effect at a memory, but its
 response never reaches the process.
@@ -6,16 +6,25 @@ response never reaches the process.
 
 from __future__ import annotations
 
-import math
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from rayrdma.laboratory.faults.behaviour import Behaviour, CollusionPlan
 from rayrdma.laboratory.faults.network import Network
-from rayrdma.laboratory.faults.plan import After, Byzantine, ClockSkew, Crash, Fault, LostCompletion, Pause
+from rayrdma.laboratory.faults.plan import (
+    After,
+    Byzantine,
+    ClockSkew,
+    Crash,
+    Down,
+    Fault,
+    LostCompletion,
+    Pause,
+    Restart,
+)
 from rayrdma.model.operations import OPERATION_NAMES, Operation
 from rayrdma.model.protocol import Protocol
-from rayrdma.model.trace import Crashed, Paused, Resumed
+from rayrdma.model.trace import CameUp, Crashed, Paused, Resumed, WentDown
 
 from .omega import SimulatedOmega
 from .process import SimulatedProcess
@@ -37,35 +46,37 @@ class FaultInjector:
         omega: SimulatedOmega,
         processes: Sequence[SimulatedProcess],
         faults: Sequence[Fault],
+        restart: Callable[[Restart], None],
     ) -> None:
+        self._restart = restart
         self._timeline = timeline
         self._world = timeline.world
         self._omega = omega
         self._processes = processes
-        self._due_pauses: list[Pause] = []
-        self._ended_pauses: set[Pause] = set()
+        self._due_pauses: list[Pause | Down] = []
+        self._ended_pauses: set[Pause | Down] = set()
         self._memories: dict[int, list[tuple[After, Crash]]] = {}  # the crash triggers of each memory
         self._losses = {(fault.process, fault.memory): fault for fault in faults if isinstance(fault, LostCompletion)}
         self.skews = {fault.process: fault for fault in faults if isinstance(fault, ClockSkew)}
         for number in self._world.dead_processes:
             processes[number].crashed = True
         for fault in faults:
-            if isinstance(fault, Pause):
+            if isinstance(fault, Pause | Down):
                 self._plan_pause(fault)
             elif isinstance(fault, Crash):
                 self._plan_crash(fault)
         omega.network = Network(faults)
         for partition in omega.network.partitions:
             for time in (partition.at, partition.until):
-                timeline.at(math.ceil(time), FAULT, lambda _: omega.schedule_detection(), None)
+                timeline.at(time, FAULT, lambda _: omega.schedule_detection(), None)
         self.at_memories = bool(self._memories or self._losses)
 
-    def _plan_pause(self, fault: Pause) -> None:
+    def _plan_pause(self, fault: Pause | Down) -> None:
         if fault.until > self._timeline.now:
-            self._timeline.at(math.ceil(fault.at), FAULT, self.pause, fault)
+            self._timeline.at(fault.at, FAULT, self.pause, fault)
             if fault.at <= self._timeline.now:
                 self._due_pauses.append(fault)
-            self._timeline.at(math.ceil(fault.until), FAULT, self.resume, fault)
+            self._timeline.at(fault.until, FAULT, self.resume, fault)
 
     def begin_due_pauses(self) -> None:
         """Pause the processes whose pause has begun by the start of this instance."""
@@ -80,10 +91,10 @@ class FaultInjector:
                 self._processes[fault.process].crash_triggers += ((fault.at, fault),)
             elif fault.memory is not None:
                 self._memories.setdefault(fault.memory, []).append((fault.at, fault))
-        elif math.ceil(fault.at) <= self._timeline.now:
+        elif fault.at <= self._timeline.now:
             self.crash(fault)
         else:
-            self._timeline.at(math.ceil(fault.at), FAULT, self.crash, fault)
+            self._timeline.at(fault.at, FAULT, self.crash, fault)
 
     # Event handlers
 
@@ -100,16 +111,24 @@ class FaultInjector:
         if self._timeline.trace is not None:
             self._timeline.trace.append(Crashed(self._timeline.now, what, number))
 
-    def pause(self, fault: Pause) -> None:
-        """Pause a process, unless this pause's resume event was already handled: an explorer may reorder the two."""
+    def pause(self, fault: Pause | Down) -> None:
+        """Pause a process, unless this pause's resume event was already handled: an explorer may reorder the two.
+
+        A downtime is a pause that drops messages, and ends with a restart if the process has started.
+        """
         process = self._processes[fault.process]
         if fault not in self._ended_pauses and not process.crashed and process.held is None:
             process.held = deque()
+            if isinstance(fault, Down):
+                self._world.struck.add(fault)
+                process.is_down = True
+                if process.has_started:
+                    process.held_starts += ((self._restart, Restart(process.id, fault.until)),)
             self._omega.schedule_detection()
             if self._timeline.trace is not None:
-                self._timeline.trace.append(Paused(self._timeline.now, process.id))
+                self._timeline.trace.append((WentDown if process.is_down else Paused)(self._timeline.now, process.id))
 
-    def resume(self, fault: Pause) -> None:
+    def resume(self, fault: Pause | Down) -> None:
         """Resume a paused process, and deliver the events that were held for it during the pause."""
         self._ended_pauses.add(fault)
         process = self._processes[fault.process]
@@ -117,7 +136,8 @@ class FaultInjector:
             return
         held, process.held = process.held, None
         if self._timeline.trace is not None:
-            self._timeline.trace.append(Resumed(self._timeline.now, process.id))
+            self._timeline.trace.append((CameUp if process.is_down else Resumed)(self._timeline.now, process.id))
+        process.is_down = False
         starts, process.held_starts = process.held_starts, ()
         for handler, argument in starts:
             handler(argument)
@@ -168,6 +188,11 @@ class FaultInjector:
         counts, key = self._world.counts, (whose, number, after.operation)
         counts[key] = counts.get(key, 0) + 1
         return counts[key] == after.count
+
+    def skewed_time(self, process: int, start: float) -> float:
+        """Return how far the clock of a process that has a clock skew has advanced since the time ``start``."""
+        skew, now = self.skews[process], self._timeline.now
+        return now - start + (skew.rate - 1) * max(0, min(now, skew.until) - start)
 
     def skewed_duration(self, process: int, duration: float) -> float:
         """Return how long a timer of ``duration`` takes in virtual time at a process that has a clock skew."""

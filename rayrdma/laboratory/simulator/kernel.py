@@ -1,6 +1,6 @@
 """The simulator's kernel: an event loop in virtual time in which a `Schedule` chooses every delay.
 
-Pending events are ordered as (key, sequence, handler, argument), with key = 4 x time + rank. Among events at
+Pending events are ordered as (key, sequence, handler, argument), with key = 4 x tick + rank. Among events at
 the same time, faults and outputs of Omega (the leader oracle) come first, then effects at memories, then message
 deliveries and responses. Remaining ties are broken by creation order.
 
@@ -17,7 +17,6 @@ on the causal path that led to it.
 
 from __future__ import annotations
 
-import math
 from collections import defaultdict
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from heapq import heappop
@@ -25,8 +24,11 @@ from typing import Any
 
 from rayrdma.laboratory.checks.ending import may_linger
 from rayrdma.laboratory.costs import Counts, count_connections
-from rayrdma.laboratory.faults.plan import Byzantine, Crash, Fault, Restart
+from rayrdma.laboratory.faults.plan import Byzantine, Crash, Down, Fault, Restart
 from rayrdma.laboratory.inputs.event_limit import EVENT_LIMIT
+from rayrdma.laboratory.link_model import LinkModel
+from rayrdma.laboratory.links import Links
+from rayrdma.laboratory.samples import SampleBook
 from rayrdma.model.boundary import Boundary, ByzantineBoundary, Copies
 from rayrdma.model.errors import ProtocolError
 from rayrdma.model.finishing import Timers, describe_unfinished, has_finished, is_only_settled
@@ -46,15 +48,16 @@ from rayrdma.model.protocol import Protocol, create_protocol
 from rayrdma.model.regions import Record, Region, Value
 from rayrdma.model.shared_state import shared_state_of
 from rayrdma.model.tasks import Task
-from rayrdma.model.trace import Decided, Delivered, Issued, Responded, Restarted, TookEffect
+from rayrdma.model.trace import Decided, Delivered, Issued, Lost, Responded, Restarted, TookEffect
 from rayrdma.model.waits import Change, Sleep, Watch
 
 from .faults import FaultInjector, create_byzantine_behaviours
+from .legs import LinkedLegs, ScheduledLegs
 from .omega import SimulatedOmega
 from .process import ByzantineProcess, Engine, SimulatedProcess
 from .schedule import Constant, Schedule
 from .watches import Watches, Watching
-from .world import DELIVERY, EFFECT, FAULT, World
+from .world import DELIVERY, EFFECT, END, FAULT, RESOLUTION, World
 
 MIN_EVENTS_AFTER_FINISH = 100
 """Processes that answer each other for ever get this many events after all have finished, and as many as before."""
@@ -62,6 +65,10 @@ BATCH_EVENTS = 16
 """The number of events after which a run asks its caller whether to continue."""
 MAX_CLOSELY_WATCHED_PROCESSES = 64
 """A larger system tests for the end of its round only once in about n events, because that visits all processes."""
+
+
+class _TimeIsUp(Exception):
+    """Ends a batch of events at the end of a round's duration, so that no event needs to test for that."""
 
 
 class Kernel(Engine):
@@ -78,6 +85,9 @@ class Kernel(Engine):
         world: the state that earlier instances left, such as the time and past crashes. None starts afresh.
         trace: whether to record a trace of the events.
         metered: wraps each loop that creates or starts the processes or memories, to watch what it costs.
+        links: what the legs cost. None leaves that to the schedule alone.
+        duration: the time after which the run stops, or None.
+        resolution: the ticks of a delay. If None, `default_resolution`.
 
     Attributes:
         holds_starts: whether a pause also holds back the first step and a restart. In replay files up to 0.5.0, the
@@ -85,15 +95,18 @@ class Kernel(Engine):
         drains_starts: whether the tasks that a first step makes ready run at once, as after any event. In replay files
             up to 0.5.0, they wait for the process's next event.
         asks_after_each_event: whether `run` asks its caller more often than after each batch.
+        is_time_up: whether the run has reached the end of its duration.
     """
 
     __slots__ = (
-        "_copies", "_dead_memories", "_delay", "_faults", "_on_effect", "_on_response", "_on_timer", "_response_delay",
+        "_copies", "_dead_memories", "_faults", "_legs", "_on_effect", "_on_response", "_on_timer", "_start_base",
         "_timers", "_watches", "asks_after_each_event", "events", "memories", "processes", "shared_state", "start_time",
+        "transmit",
     )  # fmt: skip
 
     holds_starts = True
     drains_starts = True
+    default_resolution = RESOLUTION
 
     def __init__(
         self,
@@ -110,11 +123,17 @@ class Kernel(Engine):
         world: World | None = None,
         trace: bool = False,
         metered: Callable[[range], Iterable[int]] = iter,
+        links: Links | None = None,
+        duration: float | None = None,
+        resolution: int | None = None,
     ) -> None:
-        super().__init__(world if world is not None else World(), trace)
+        super().__init__(world if world is not None else World(), trace, resolution or self.default_resolution)
         n = len(inputs)
         self._dead_memories = self.world.dead_memories
-        self.start_time = self.now
+        self.start_time, self._start_base = self.now, self.base
+        self.links, self.duration, self.is_time_up = links, duration, False
+        self.samples = SampleBook()
+        self._empty_sleeps: dict[int, tuple[int, int]] = {}  # by process, the end and the `span` of the latest one
         self.events = 0
         self.asks_after_each_event = False
         self.decisions: list[Decided] = []
@@ -126,13 +145,16 @@ class Kernel(Engine):
         self.signers = {}
         self._watches: Watches | None = None  # None until a process first waits for a change
         self._copies = Copies()  # the trace and the memories keep the originals, which no process ever holds
-        self._delay, self._response_delay = schedule.delay, schedule.answer
-        self.fixed_delay = 1 if type(schedule) is Constant else 0  # saves a call for each leg
+        self.fixed_delay = self.span(1) if type(schedule) is Constant and links is None else 0  # saves calls
         self.last_message, self.last_message_bytes = None, 0
         # Bind these methods once, for speed: nearly all events use one of them.
         self._on_effect, self._on_response, self.on_delivery = self._effect, self._response, self._delivery
         self._on_timer = self._timer
-        self._in_flight = self._on_effect, self._part, self._on_response, self.on_delivery, self._changed
+        model = None if links is None else LinkModel(links, seed)
+        self._legs = ScheduledLegs(self, schedule) if model is None else LinkedLegs(self, schedule, model)
+        self.transmit = self._legs.send
+        self._in_flight = {self._on_effect, self._part, self._on_response, self.on_delivery, self._changed}
+        self._in_flight.add(self._legs.on_arrival)
         self.layout = list(regions if regions is not None else protocol.regions(n))
         named = {region.name: region for region in self.layout}
         self.graph = graph
@@ -150,6 +172,8 @@ class Kernel(Engine):
         for process in self.processes:
             process.boundary = ByzantineBoundary(protocol.messages, self._copies) if process.byzantine else boundary
             process.steps_locally = protocol.steps_locally and graph is not None
+            if duration is not None:
+                process.duration = duration
         self._started: dict[int, Task[Any]] = {}
         self._last_awaited = self._last_lingering = 0
         self._timers: defaultdict[int, Timers] | None = defaultdict(Timers) if may_linger(protocol) else None
@@ -157,13 +181,19 @@ class Kernel(Engine):
         self._protocols = [create_protocol(protocol, self.processes[id]) for id in metered(range(n))]
         self._behaviours = create_byzantine_behaviours(self.world, protocol, self.processes, faults, seed)
         self._omega = SimulatedOmega(self, schedule, self.processes)
-        self._faults = FaultInjector(self, self._omega, self.processes, faults)
+        if model is not None:
+            self._omega.trip = max(1, model.largest_latency)
+        self._faults = FaultInjector(self, self._omega, self.processes, faults, self._restart)
         # The values that each process that will restart has decided, by slot.
         self._decided_by: dict[int, defaultdict[int, list[Value]]] = {}
         for fault in faults:
             if isinstance(fault, Restart) and fault.at >= self.now:
                 self._decided_by[fault.process] = defaultdict(list)
-                self.at(math.ceil(fault.at), FAULT, self._restart, fault)
+                self.at(fault.at, FAULT, self._restart, fault)
+            elif isinstance(fault, Down):
+                self._decided_by[fault.process] = defaultdict(list)
+        if duration is not None:
+            self.at(self.now + duration, END, self._end_duration, None)
 
     def run(
         self,
@@ -185,7 +215,7 @@ class Kernel(Engine):
         test_every = 1 if n <= MAX_CLOSELY_WATCHED_PROCESSES else n - n % BATCH_EVENTS
         batch = min(test_every, BATCH_EVENTS) if until_finished else BATCH_EVENTS
         stop_at, is_lingering = event_limit, False
-        while self._keys and (events := self.events) < event_limit:
+        while self._keys and (events := self.events) < event_limit and not self.is_time_up:
             if until_finished and events % test_every == 0:
                 # Both tests visit all processes only when they end their phase of the round.
                 were_finished = is_lingering or self.all_finished()
@@ -218,9 +248,16 @@ class Kernel(Engine):
                 key, _, handler, argument = queue.popleft()  # type: ignore[union-attr]
                 if not queue:
                     del queues[heappop(keys)]
-            self.now = key >> 2
-            handler(argument)
+            self.base = key & -4
+            try:
+                handler(argument)
+            except _TimeIsUp:
+                return handled + 1
         return count
+
+    def _end_duration(self, _: None) -> None:
+        self.is_time_up = True
+        raise _TimeIsUp
 
     def _has_events_in_flight(self) -> bool:
         return any(entry[2] in self._in_flight for entry in self._calendar_entries())
@@ -246,6 +283,7 @@ class Kernel(Engine):
 
     def _take_first_step(self, process: SimulatedProcess, main: Coroutine[Any, None, Any]) -> None:
         """Start the process's main task, and run the tasks that it makes ready, which no event may ever wake."""
+        process.has_started = True
         self._started[process.id] = process.start(main)
         if self.drains_starts:
             process.run_ready()
@@ -276,7 +314,7 @@ class Kernel(Engine):
             process.discard()
         self.processes, self.memories, self._protocols, self._started, self._queues = [], [], [], {}, {}
         self.trace = self._timers = self._watches = None
-        del self._omega, self._faults
+        del self._omega, self._faults, self._legs, self.transmit
 
     @property
     def quiescent(self) -> bool:
@@ -324,10 +362,6 @@ class Kernel(Engine):
     def _is_awaited(self, process: SimulatedProcess) -> bool:
         return not (process.crashed or process.byzantine or self.has_finished(process.id))
 
-    def has_started(self, process: int) -> bool:
-        """Return whether a process has taken its first step."""
-        return process in self._started
-
     def has_finished(self, process: int) -> bool:
         """Return whether a process has finished. One that has crashed may have finished before."""
         main = self._started.get(process)
@@ -362,6 +396,12 @@ class Kernel(Engine):
 
     # Requests from processes
 
+    def elapsed(self, process: int | None = None) -> float:
+        if process is not None and process in self._faults.skews:
+            return self._faults.skewed_time(process, self.start_time)
+        span, unit = self.base - self._start_base, 4 * self.resolution
+        return span / unit if span % unit else span // unit
+
     def processes_alive(self) -> int:
         dead = self.world.dead_processes
         return len(self.processes) - len(dead) - len(self._byzantine_ids - dead)
@@ -372,11 +412,11 @@ class Kernel(Engine):
         # A real process would poll the memory continuously instead of sleeping until it changes. A read that it issues
         # on waking therefore counts as already in flight, and gets a head start of one delay.
         local = process.steps_locally and operation.memory == process.id and not process.delays_of(operation)
-        head_start = 1 if process.woken_at == self.now and operation.kind in READ_KINDS and not local else 0
+        head_start = process.woken_at == self.base and operation.kind in READ_KINDS and not local
         if self.trace is not None:
             self.trace.append(
                 Issued(
-                    self.now - head_start,
+                    self.now - 1 if head_start and self.links is None else self.now,
                     process.id,
                     operation.memory,
                     operation.number,
@@ -392,8 +432,11 @@ class Kernel(Engine):
             self._step_locally(process, operation)
         else:
             self.sequence += 1
-            delay = self.fixed_delay or self._delay(process.id, operation.memory, self.now - self.start_time)
-            self.push(((self.now + delay - head_start) << 2 | EFFECT, self.sequence, self._on_effect, operation))
+            if self.fixed_delay:
+                due = self.base if head_start else self.base + self.fixed_delay
+            else:
+                due = self._legs.request(operation, head_start)
+            self.push((due + EFFECT, self.sequence, self._on_effect, operation))
         if process.crash_triggers:
             self._faults.count(process, OPERATION_NAMES[operation.kind], "operation")
 
@@ -414,9 +457,6 @@ class Kernel(Engine):
             return tuple(map(self._copies.of, response))
         return self._copies.of(response)
 
-    def message_delay(self, process: SimulatedProcess, to: int) -> int:
-        return self._delay(process.id, -1 - to, self.now - self.start_time)
-
     def count_send(self, process: SimulatedProcess) -> None:
         self._faults.count(process, "send")
 
@@ -425,9 +465,19 @@ class Kernel(Engine):
             self._timers[process.id].add(sleep, process.id in self._started and self.has_finished(process.id))
         if process.id in self._faults.skews:
             duration = self._faults.skewed_duration(process.id, duration)
-        due = self.now + (math.ceil(duration) if duration > 1 else 1)
+        due = self.base + (self.span(duration) if duration > 0 else 0)
+        if due == self.base:
+            due += self._span_of_empty_sleep(process.id)
         self.sequence += 1
-        self.push((due << 2 | DELIVERY, self.sequence, self._on_timer, (process, sleep, process.current.depth)))
+        self.push((due + DELIVERY, self.sequence, self._on_timer, (process, sleep, process.current.depth)))
+
+    def _span_of_empty_sleep(self, process: int) -> int:
+        """Return one tick, or twice the last such span if that has just ended, so that a polling loop takes time."""
+        ended, span = self._empty_sleeps.get(process, (-1, 0))
+        if ended <= self.base:  # a task that sleeps beside another one wakes with it
+            span = min(2 * span, self.span(1)) if ended == self.base else 4
+            self._empty_sleeps[process] = (ended := self.base + span), span
+        return ended - self.base
 
     def decided(self, process: SimulatedProcess) -> None:
         decided = Decided(self.now, process.id, process.decision, process.decision_depth, process.slot)
@@ -464,6 +514,7 @@ class Kernel(Engine):
         self.world.struck.add(fault)
         self._started[process.id].fence()
         process.restart(fault.writes)
+        self._legs.reset(process.id)
         if self.trace is not None:
             self.trace.append(Restarted(self.now, process.id, len(process.stable.written)))
         protocol = self._protocols[process.id] = create_protocol(self.protocol, process)
@@ -500,9 +551,9 @@ class Kernel(Engine):
         if response is NAK or end == count:
             self._respond(operation, response)
         else:
-            pause = self._delay(operation.process.id, operation.memory, self.now - self.start_time) - 1
             rest = operation, operation.register + end, response if reads else ()
-            self.at(self.now + pause, EFFECT, self._part, rest)
+            self.sequence += 1
+            self.push((self._legs.request(operation, has_head_start=True) + EFFECT, self.sequence, self._part, rest))
 
     def _apply(self, operation: Operation, register: int, argument: Any) -> Any:
         """Apply an operation, or one part of it, wake the processes that watch the memory, and return the response."""
@@ -534,10 +585,8 @@ class Kernel(Engine):
         if self._faults.at_memories and not self._faults.response_arrives(operation):
             return
         self.sequence += 1
-        delay = self.fixed_delay or self._response_delay(
-            operation.process.id, operation.memory, self.now - self.start_time
-        )
-        self.push(((self.now + delay) << 2 | DELIVERY, self.sequence, self._on_response, (operation, response)))
+        due = self.base + self.fixed_delay if self.fixed_delay else self._legs.response(operation, response)
+        self.push((due + DELIVERY, self.sequence, self._on_response, (operation, response)))
 
     def _response(self, answered: tuple[Operation, Any]) -> None:
         operation, response = answered
@@ -563,7 +612,10 @@ class Kernel(Engine):
         if process.crashed:
             return
         if process.held is not None:
-            process.held.append((self._delivery, sent))
+            if not process.is_down:
+                process.held.append((self._delivery, sent))
+            elif self.trace is not None:
+                self.trace.append(Lost(self.now, sender, to, message))
             return
         if self.trace is not None:
             self.trace.append(Delivered(self.now, to, sender, message))
@@ -595,7 +647,7 @@ class Kernel(Engine):
             return
         assert self._watches is not None
         watch.seen = self._watches.changes
-        process.woken_at = self.now
+        process.woken_at = self.base
         # Pass on the write's depth unchanged. The reads that follow add two delays, which is exact: one for the write
         # to take effect, and one for their response.
         change.complete(None, depth)

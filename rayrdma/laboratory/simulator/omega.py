@@ -17,10 +17,11 @@ class SimulatedOmega:
     """The Omega failure detector of one run.
 
     Until it stabilises, Omega outputs whatever leaders the schedule specifies. From then on it is accurate: it names to
-    each process the lowest-numbered process that is neither crashed nor paused.
+    each process the lowest-numbered process that is neither crashed, paused nor down.
 
     Attributes:
         network: the run's partitions. Omega does not name a leader that the process cannot hear from.
+        trip: the time of one of the delays that it takes to notice a fault. Slow links make it longer.
     """
 
     def __init__(self, timeline: VirtualClock, schedule: Schedule, processes: Sequence[SimulatedProcess]) -> None:
@@ -28,8 +29,9 @@ class SimulatedOmega:
         self._schedule = schedule
         self._processes = processes
         self._accurate = False
-        self._looked_at: int | None = None  # the time of the last look, or None if a fault has come since
+        self._looked_at: float | None = None  # the time of the last look, or None if a fault has come since
         self.network = Network()
+        self.trip: float = 1
         # Processes on the same sides of all partitions form a group, and get the same leader.
         self._groups: list[deque[SimulatedProcess]] = []
         self._group_of: list[int] = []
@@ -51,7 +53,7 @@ class SimulatedOmega:
         Omega recomputes its output after the schedule's detection delay, provided that it has stabilised by then.
         """
         self._looked_at = None
-        self._timeline.at(self._timeline.now + self._schedule.detection, FAULT, self._look, None)
+        self._timeline.at(self._timeline.now + self._schedule.detection * self.trip, FAULT, self._look, None)
 
     def elect(self, output: tuple[int, int]) -> None:
         """Handle a scheduled (process, leader) output. Ignore it if Omega has already stabilised."""

@@ -9,6 +9,7 @@ from typing import Any
 
 from rayrdma.laboratory.costs import message_size
 from rayrdma.laboratory.faults.plan import After, Crash
+from rayrdma.laboratory.samples import SampleBook
 from rayrdma.model.graph import Graph
 from rayrdma.model.operations import Operation
 from rayrdma.model.process import Process
@@ -18,7 +19,6 @@ from rayrdma.model.trace import Noted, Refused, Sent
 from rayrdma.model.waits import Change, Sleep, Watch
 
 from .keys import identity
-from .schedule import LOST
 from .world import DELIVERY, VirtualClock
 
 
@@ -28,8 +28,11 @@ class Engine(VirtualClock, ABC):
     Attributes:
         instance: the number of this protocol instance. Signatures cover it.
         signers: the signatures of each process that has used any.
-        fixed_delay: the delay of every message and memory operation's leg, or 0 if the schedule must be asked.
+        fixed_delay: the `span` of every message and memory operation's leg, or 0 if the schedule or the links decide.
+        has_time: whether processes may read their clocks.
+        samples: the numbers that correct processes have noted.
         on_delivery: the handler of a message's arrival. It takes the sender, the receiver, the message and its depth.
+        transmit: schedules an arrival if there is no ``fixed_delay``. It takes that argument and the message's size.
         last_message, last_message_bytes: the latest message of any process and its size, because most are sent again.
     """
 
@@ -38,7 +41,10 @@ class Engine(VirtualClock, ABC):
     instance: int
     signers: dict[int, Signatures]
     fixed_delay: int
+    has_time = True
+    samples: SampleBook
     on_delivery: Callable[[tuple[int, int, Record, int]], None]
+    transmit: Callable[[tuple[int, int, Record, int], int], None]
     last_message: Record | None
     last_message_bytes: int
     processes: Sequence[SimulatedProcess]
@@ -48,8 +54,8 @@ class Engine(VirtualClock, ABC):
         """Send an operation to its memory, unless the process has crashed, which can happen in mid-step."""
 
     @abstractmethod
-    def message_delay(self, process: SimulatedProcess, to: int) -> int:
-        """Ask the schedule for the delay of a message, which may be `LOST`."""
+    def elapsed(self, process: int | None = None) -> float:
+        """Return the time since the start of this instance: the true time, or that by a process's clock."""
 
     @abstractmethod
     def count_send(self, process: SimulatedProcess) -> None:
@@ -82,11 +88,12 @@ class SimulatedProcess(Process):
     Attributes:
         sent, sent_bytes, issued: the numbers of its messages, of their bytes and of its memory operations.
         accessed: the memories on which it has issued an operation.
+        is_down: whether the present pause is a downtime, in which messages are lost.
     """
 
     __slots__ = (
-        "__weakref__", "_kernel", "accessed", "crash_triggers", "crashed", "held", "held_starts", "issued", "omega",
-        "sent", "sent_bytes", "woken_at",
+        "__weakref__", "_kernel", "accessed", "crash_triggers", "crashed", "has_started", "held", "held_starts",
+        "is_down", "issued", "omega", "sent", "sent_bytes", "woken_at",
     )  # fmt: skip
 
     byzantine = False
@@ -103,7 +110,7 @@ class SimulatedProcess(Process):
     ) -> None:
         super().__init__(id, n, regions, memories, seed, graph)
         self._kernel = kernel
-        self.crashed = False
+        self.crashed = self.is_down = self.has_started = False
         # The (handler, argument) events that arrived during a pause. None if the process is not paused.
         self.held: deque[tuple[Any, Any]] | None = None
         # These are tuples, because most processes can then share the empty one.
@@ -112,8 +119,8 @@ class SimulatedProcess(Process):
         self.omega = 0
         self.sent = self.sent_bytes = self.issued = 0
         self.accessed: set[int] = set()
-        # The current time while a memory change is waking this process, otherwise -1. A real process would poll
-        # continuously, so the reads that it issues on waking count as already in flight.
+        # The kernel's `base` while a memory change is waking this process, otherwise -1. A real process would
+        # poll continuously, so the reads that it issues on waking count as already in flight.
         self.woken_at = -1
 
     def discard(self) -> None:
@@ -149,11 +156,18 @@ class SimulatedProcess(Process):
         self.sent += 1
         self.sent_bytes += kernel.last_message_bytes
         kernel.sequence = sequence = kernel.sequence + 1
-        if (delay := kernel.fixed_delay) or (delay := kernel.message_delay(self, to)) != LOST:
-            key = (kernel.now + delay) * 4 + DELIVERY
-            kernel.push((key, sequence, kernel.on_delivery, (self.id, to, message, depth)))
+        if delay := kernel.fixed_delay:
+            kernel.push((kernel.base + delay + DELIVERY, sequence, kernel.on_delivery, (self.id, to, message, depth)))
+        else:
+            kernel.transmit((self.id, to, message, depth), kernel.last_message_bytes)
         if self.crash_triggers:
             kernel.count_send(self)
+
+    def _has_time(self) -> bool:
+        return self._kernel.has_time
+
+    def _clock(self) -> float:
+        return self._kernel.elapsed(self.id)
 
     def _start_timer(self, sleep: Sleep, duration: float) -> None:
         self._kernel.start_timer(self, sleep, duration)
@@ -167,6 +181,8 @@ class SimulatedProcess(Process):
 
     def note(self, what: str, value: Any) -> None:
         value = self._recorded_note(value)
+        if isinstance(value, int | float) and not (self.byzantine or self.crashed):
+            self._kernel.samples.add(what, self._kernel.elapsed(), self.id, value)
         if self._kernel.trace is not None:
             self._kernel.trace.append(Noted(self._kernel.now, self.id, what, value))
 

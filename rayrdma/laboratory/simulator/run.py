@@ -37,7 +37,11 @@ def observe(kernel: Kernel) -> Observation:
         crashed=frozenset(process.id for process in kernel.processes if process.crashed or process.restarts),
         crashed_memories=frozenset(kernel.world.dead_memories),
         ended=kernel.quiescent,
-        stopped_at=None if kernel.quiescent else kernel.now - kernel.start_time,
+        stopped_at=None if kernel.quiescent else kernel.elapsed(),
+        samples=kernel.samples,
+        duration=kernel.duration,
+        has_run_its_duration=kernel.is_time_up and not kernel.quiescent,
+        links=kernel.links,
         unknown=NO_TRACE if kernel.trace is None else {},
         _count_costs=partial(sum_round, kernel.spent(), kernel.spent_at_decision),
     )
@@ -45,5 +49,7 @@ def observe(kernel: Kernel) -> Observation:
 
 def round_is_over(kernel: Kernel) -> bool:
     """Return whether a kernel has stopped because its round was over, and not because of a limit."""
+    if kernel.duration is not None:
+        return kernel.is_time_up
     may_decide = not kernel.quiescent and kernel.has_only_settled() and kernel.awaits_new_timer()
     return is_over(kernel.protocol, at_rest=kernel.quiescent, all_finished=kernel.all_finished(), may_decide=may_decide)

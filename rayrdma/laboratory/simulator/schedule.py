@@ -1,12 +1,11 @@
 """Schedules, which choose the delay of each message and memory operation, and the leaders that Omega names.
 
 A *leg* is one trip: a message, a request to a memory, or the memory's response. The model is asynchronous, so a
-schedule may delay any leg for any finite time. All times are whole numbers of delays.
+schedule may delay any leg for any finite time. All times are in delays.
 """
 
 from __future__ import annotations
 
-import math
 import random
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
@@ -43,7 +42,7 @@ class Schedule(ABC):
         return ()
 
     @abstractmethod
-    def delay(self, process: int, memory: int, now: int) -> int:
+    def delay(self, process: int, memory: int, now: float) -> float:
         """Return the delay of the next leg.
 
         Args:
@@ -52,7 +51,7 @@ class Schedule(ABC):
             now: the time since the start of the run.
         """
 
-    def answer(self, process: int, memory: int, now: int) -> int:
+    def answer(self, process: int, memory: int, now: float) -> float:
         """Return the delay of a memory's response. Override this if responses and requests take different times."""
         return self.delay(process, memory, now)
 
@@ -60,7 +59,7 @@ class Schedule(ABC):
 class Constant(Schedule):
     """The common case: every leg takes one delay."""
 
-    def delay(self, process: int, memory: int, now: int) -> int:
+    def delay(self, process: int, memory: int, now: float) -> float:
         return 1
 
 
@@ -79,7 +78,7 @@ class Jitter(Schedule):
     def leaderships(self) -> Sequence[OmegaOutput]:
         return [OmegaOutput(0, process, process) for process in range(1, self._contenders)]
 
-    def delay(self, process: int, memory: int, now: int) -> int:
+    def delay(self, process: int, memory: int, now: float) -> float:
         return int(self._random() * self.spread) + 1
 
 
@@ -119,7 +118,7 @@ class Adversary(Schedule):
     def leaderships(self) -> Sequence[OmegaOutput]:
         return self._leaderships
 
-    def delay(self, process: int, memory: int, now: int) -> int:
+    def delay(self, process: int, memory: int, now: float) -> float:
         span = self._span
         while span < len(self._spans) and self._spans[span][0] <= now:
             span += 1
@@ -180,7 +179,7 @@ class Storm(Schedule):
     def leaderships(self) -> Sequence[OmegaOutput]:
         return self._leaderships
 
-    def delay(self, process: int, memory: int, now: int) -> int:
+    def delay(self, process: int, memory: int, now: float) -> float:
         draw = self._random()
         if now >= self.stabilises:
             return int(draw * 2) + 1
@@ -206,7 +205,7 @@ class SplitJitter(Jitter):
         self._side = frozenset(side)
         self._until = until
 
-    def delay(self, process: int, memory: int, now: int) -> int:
+    def delay(self, process: int, memory: int, now: float) -> float:
         delay = super().delay(process, memory, now)
         across = memory < 0 and (process in self._side) != (-1 - memory in self._side)
         return max(delay, self._until - now) if across else delay
@@ -221,23 +220,23 @@ class PartitionedSchedule(Schedule):
         began: the absolute time at which this run began. Partitions are specified in absolute time.
     """
 
-    def __init__(self, schedule: Schedule, network: Network, began: int) -> None:
+    def __init__(self, schedule: Schedule, network: Network, began: float) -> None:
         self._schedule, self._network, self._began = schedule, network, began
         self.stabilises, self.detection = schedule.stabilises, schedule.detection
 
     def leaderships(self) -> Sequence[OmegaOutput]:
         return self._schedule.leaderships()
 
-    def delay(self, process: int, memory: int, now: int) -> int:
+    def delay(self, process: int, memory: int, now: float) -> float:
         other = f"m{memory}" if memory >= 0 else f"p{-1 - memory}"
         delay = self._schedule.delay(process, memory, now)
         return LOST if delay == LOST else delay + self._partition_delay(f"p{process}", other, now)
 
-    def answer(self, process: int, memory: int, now: int) -> int:
+    def answer(self, process: int, memory: int, now: float) -> float:
         return self._schedule.answer(process, memory, now) + self._partition_delay(f"m{memory}", f"p{process}", now)
 
-    def _partition_delay(self, one: str, other: str, now: int) -> int:
-        return math.ceil(self._network.extra_latency(one, other, self._began + now))
+    def _partition_delay(self, one: str, other: str, now: float) -> float:
+        return self._network.extra_latency(one, other, self._began + now) or 0
 
 
 class Timely(Schedule):
@@ -263,7 +262,7 @@ class Timely(Schedule):
         self._loss = loss
         self._span = self._end = 0
 
-    def delay(self, process: int, memory: int, now: int) -> int:
+    def delay(self, process: int, memory: int, now: float) -> float:
         while self._end <= now:
             self._span += 1
             # Spans grow faster than the shortest leg, so they also grow when measured in steps.
@@ -282,7 +281,7 @@ class Recorded(Schedule):
     """A schedule that replays the choices that a `Recorder` recorded in an earlier run."""
 
     def __init__(
-        self, delays: Sequence[int], leaderships: Sequence[OmegaOutput], stabilises: int, detection: int
+        self, delays: Sequence[float], leaderships: Sequence[OmegaOutput], stabilises: int, detection: int
     ) -> None:
         self._delays = delays
         self._next = 0
@@ -293,7 +292,7 @@ class Recorded(Schedule):
     def leaderships(self) -> Sequence[OmegaOutput]:
         return self._leaderships
 
-    def delay(self, process: int, memory: int, now: int) -> int:
+    def delay(self, process: int, memory: int, now: float) -> float:
         position = self._next
         if position == len(self._delays):
             raise UsageError(
@@ -309,17 +308,17 @@ class Recorder(Schedule):
 
     def __init__(self, schedule: Schedule) -> None:
         self._schedule = schedule
-        self.delays: list[int] = []
+        self.delays: list[float] = []
         self.stabilises = schedule.stabilises
         self.detection = schedule.detection
 
     def leaderships(self) -> Sequence[OmegaOutput]:
         return self._schedule.leaderships()
 
-    def delay(self, process: int, memory: int, now: int) -> int:
+    def delay(self, process: int, memory: int, now: float) -> float:
         self.delays.append(self._schedule.delay(process, memory, now))
         return self.delays[-1]
 
-    def answer(self, process: int, memory: int, now: int) -> int:
+    def answer(self, process: int, memory: int, now: float) -> float:
         self.delays.append(self._schedule.answer(process, memory, now))
         return self.delays[-1]

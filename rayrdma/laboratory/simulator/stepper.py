@@ -49,6 +49,8 @@ class Stepper(Kernel):
         event_limit: the maximum number of events. Lowering it during the run ends the run earlier.
     """
 
+    default_resolution = 1  # only the order of events matters here, and finer times would add no order
+
     choices: list[int]
     numbers: list[int]
     event_limit: int
@@ -115,7 +117,7 @@ class Stepper(Kernel):
             pending.sort()
             show(pending)
             key, _, handler, argument = heappop(pending)
-            self.now = key >> 2
+            self.base = key & -4
             handler(argument)
             self.events += 1
 

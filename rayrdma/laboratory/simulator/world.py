@@ -1,10 +1,12 @@
 """Virtual time: the calendar of pending events, the trace, and the state that carries over between runs.
 
-Time is counted in *delays*, the usual time that one message takes. An *instance* is one run of a protocol.
+Time is counted in *delays*, the usual time that one message takes, and is a whole number of *ticks*. An *instance* is
+one run of a protocol.
 """
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -15,10 +17,12 @@ from rayrdma.laboratory.faults.behaviour import CollusionPlan
 from rayrdma.laboratory.faults.plan import Fault
 from rayrdma.model.trace import Event
 
-FAULT, EFFECT, DELIVERY = 0, 1, 2
+FAULT, EFFECT, DELIVERY, END = 0, 1, 2, 3
 """Event ranks. Among events at the same time, the lower rank is handled first."""
+RESOLUTION = 1_000_000
+"""The ticks of a delay. A delay stands for a millisecond, so a tick is a nanosecond."""
 Entry = tuple[int, int, Any, Any]
-"""A pending event: (4 x due time + rank, sequence number, handler, the handler's argument)."""
+"""A pending event: (4 x due tick + rank, sequence number, handler, the handler's argument)."""
 
 
 @dataclass
@@ -30,11 +34,11 @@ class World:
         dead_processes, dead_memories: the ids of the processes and memories that have crashed.
         deaf: (process, memory) pairs in which the process no longer receives the memory's responses.
         counts: operation counts, for faults that trigger after the k-th operation.
-        struck: the restarts, lost completions and clock skews that have taken effect.
+        struck: the restarts, downtimes, lost completions and clock skews that have taken effect.
         plan: the plan that the Byzantine processes share. It includes what they saw in earlier instances.
     """
 
-    time: int = 0
+    time: float = 0
     dead_processes: set[int] = field(default_factory=set)
     dead_memories: set[int] = field(default_factory=set)
     deaf: set[tuple[int, int]] = field(default_factory=set)
@@ -51,24 +55,42 @@ class VirtualClock:
 
     Attributes:
         world: the state that this run shares with earlier and later instances.
-        now: the current time, in delays.
+        resolution: the ticks of a delay. With 1, every time is rounded up to whole delays.
+        base: the key of an event of rank 0 that is due now.
         trace: the recorded events that nobody has taken away, or None if tracing is off.
         sequence: the sequence number of the latest event.
         push: adds a pending event.
     """
 
     # Use slots, because CPython's lookups are slow on an object with more than 30 entries in its __dict__.
-    __slots__ = ("_keys", "_queues", "now", "push", "sequence", "trace", "world")
+    __slots__ = ("_keys", "_queues", "base", "push", "resolution", "sequence", "trace", "world")
 
-    def __init__(self, world: World, trace: bool) -> None:
+    def __init__(self, world: World, trace: bool, resolution: int) -> None:
         self.world = world
-        self.now = world.time
+        self.resolution = resolution
+        self.base = self.span(world.time)
         self.trace: list[Event] | None = [] if trace else None
         self.sequence = 0
         # No queue is empty. A lone event stands in place of its queue, which would cost more than the event.
         self._queues: dict[int, Entry | deque[Entry]] = {}
         self._keys: list[int] = []
         self.push: Callable[[Entry], None] = self._enqueue
+
+    @property
+    def now(self) -> float:
+        """The current time in delays. A whole number is an `int`, as the traces of all releases have it."""
+        unit = 4 * self.resolution
+        return self.base / unit if self.base % unit else self.base // unit
+
+    @now.setter
+    def now(self, time: float) -> None:
+        self.base = self.span(time)
+
+    def span(self, delays: float) -> int:
+        """Return the difference between the keys of two events of one rank that are this many delays apart."""
+        if type(delays) is int:
+            return 4 * self.resolution * delays
+        return 4 * (math.ceil(delays) if self.resolution == 1 else round(delays * self.resolution))
 
     def _enqueue(self, entry: Entry) -> None:
         queue = self._queues.setdefault(entry[0], entry)
@@ -84,7 +106,7 @@ class VirtualClock:
         for queue in self._queues.values():
             yield from queue if isinstance(queue, deque) else (queue,)
 
-    def at(self, time: int, rank: int, handler: Any, argument: Any) -> None:
+    def at(self, time: float, rank: int, handler: Any, argument: Any) -> None:
         """Schedule the call ``handler(argument)`` for ``time``, or for now if that time has passed."""
         self.sequence += 1
-        self.push((max(time, self.now) << 2 | rank, self.sequence, handler, argument))
+        self.push((max(self.span(time), self.base) + rank, self.sequence, handler, argument))

@@ -10,7 +10,7 @@ from rich.console import Console
 from rayrdma import After, Byzantine, Crash, CrashSet, Experiment, RunConfig, ScalingConfig, UsageError, make_topology
 from rayrdma.clusters.placement import Placement
 from rayrdma.laboratory.faults.listing import list_faults
-from rayrdma.laboratory.faults.plan import parse_partitions
+from rayrdma.laboratory.faults.parsing import parse_partitions
 from rayrdma.laboratory.results.recording import Recording
 from rayrdma.laboratory.results.terminal import show_result
 from rayrdma.laboratory.simulator.engine import simulate

@@ -9,20 +9,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rayrdma.actors.laboratory.host.partitions import LiveNetwork, PartitionedConnection
+from rayrdma.actors.laboratory.host.network import DelayedConnection, LiveNetwork
 from rayrdma.clusters.placement import Placement
 from rayrdma.laboratory.experiment import Experiment, RunConfig, ScalingConfig, replay
 from rayrdma.laboratory.faults.network import Network
-from rayrdma.laboratory.faults.plan import (
-    Crash,
-    Fault,
-    MachineCrash,
-    Partition,
-    Pause,
-    expand_node_faults,
-    parse_crashes,
-    parse_partitions,
-)
+from rayrdma.laboratory.faults.parsing import parse_crashes, parse_partitions
+from rayrdma.laboratory.faults.plan import Crash, Fault, MachineCrash, Partition, Pause, expand_node_faults
 from rayrdma.laboratory.results.result import Result
 from rayrdma.laboratory.simulator.kernel import Kernel
 from rayrdma.laboratory.simulator.schedule import Constant, PartitionedSchedule
@@ -165,7 +157,7 @@ def test_one_way_an_operation_takes_effect_if_its_request_gets_through(cut: str,
     network = LiveNetwork(cuts)
     network.begin()
     memory = Mock(**{"post.return_value": ACK})
-    link = PartitionedConnection(memory, network, 0, 0, Mock())
+    link = DelayedConnection(memory, network, 0, 0, Mock())
     assert link.post(Mock()) is link.poll() is PENDING
     assert memory.post.called == takes_effect
 

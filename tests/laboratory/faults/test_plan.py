@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from rayrdma.laboratory.faults.parsing import parse_crashes, parse_pauses
 from rayrdma.laboratory.faults.plan import (
     OPERATIONS,
     After,
@@ -18,8 +19,6 @@ from rayrdma.laboratory.faults.plan import (
     Pause,
     Restart,
     check_faults,
-    parse_crashes,
-    parse_pauses,
 )
 from rayrdma.model.errors import UsageError
 

@@ -13,7 +13,7 @@ import pytest
 
 from rayrdma import Experiment, RunConfig
 from rayrdma.laboratory.checks.observation import Observation
-from rayrdma.laboratory.faults.plan import parse_crashes, parse_pauses
+from rayrdma.laboratory.faults.parsing import parse_crashes, parse_pauses
 from rayrdma.laboratory.results.diagram import page
 from rayrdma.laboratory.results.diagram.exchanges import messages_of
 from rayrdma.laboratory.results.diagram.layout import lay_out

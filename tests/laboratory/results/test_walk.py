@@ -15,7 +15,7 @@ import pytest
 
 from rayrdma import Experiment, RunConfig, ScalingConfig
 from rayrdma.laboratory.experiment import replay
-from rayrdma.laboratory.faults.plan import parse_crashes, parse_partitions, parse_pauses
+from rayrdma.laboratory.faults.parsing import parse_crashes, parse_partitions, parse_pauses
 from rayrdma.laboratory.inputs.reference import parse_byzantine
 from rayrdma.laboratory.results.diagram import page
 from rayrdma.laboratory.results.diagram.walk.state_table import SECTIONS

@@ -59,11 +59,11 @@ class FreeChangePermission(Kernel):
         self._for_nothing(operation, lambda: super(FreeChangePermission, self)._effect(operation))
 
     def _for_nothing(self, operation: Operation, leg: Any) -> None:
-        delay, self.fixed_delay = self._delay, 0
+        delay, self.fixed_delay = self._legs._delay, 0
         if operation.kind is CHANGE_PERMISSION:
-            self._delay = lambda process, memory, now: 0
+            self._legs._delay = lambda process, memory, now: 0
         leg()
-        self._delay = delay
+        self._legs._delay = delay
 
 
 class _NeverBusy(list[Any]):

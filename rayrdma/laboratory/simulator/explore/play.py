@@ -41,7 +41,8 @@ from typing import Any
 
 import msgspec
 
-from rayrdma.laboratory.faults.plan import After, Byzantine, Crash, Fault, Restart, parse_crashes
+from rayrdma.laboratory.faults.parsing import parse_crashes
+from rayrdma.laboratory.faults.plan import After, Byzantine, Crash, Fault, Restart
 from rayrdma.laboratory.inputs.reference import parse_byzantine, reference_to, resolve
 from rayrdma.laboratory.inputs.scenario import Scenario, check_size
 from rayrdma.laboratory.simulator.schedule import OmegaOutput
