@@ -35,10 +35,11 @@ LAYERS: tuple[tuple[str, ...], ...] = (
     *((f"actors/replicated/{package}",) for package in FRAMEWORK),
     ("testing", "integrations", "ui", "doctor"),
     # The whole laboratory lies above the framework.
-    ("laboratory/user_files", "laboratory/used_files"),
+    ("laboratory/user_files", "laboratory/used_files", "laboratory/units", "laboratory/samples"),
+    *((f"laboratory/{module}",) for module in ("sites", "links", "link_model")),
     ("laboratory/faults", "laboratory/log_harness", "laboratory/snapshot_folder", "laboratory/costs"),
     ("laboratory/checks", "laboratory/simulator/batch", "laboratory/mutants"),
-    ("laboratory/inputs", "laboratory/services"),
+    ("laboratory/inputs", "laboratory/services", "laboratory/metrics"),
     ("laboratory/simulator",),
     ("actors/laboratory", "actors/bench"),
     ("laboratory/results",),
