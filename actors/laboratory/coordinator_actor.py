@@ -27,9 +27,14 @@ from rayrdma.actors.laboratory.node_monitor import NodeMonitor
 from rayrdma.actors.laboratory.observing import NOT_TRACED, RoundRecord
 from rayrdma.actors.laboratory.participant_actor import collect_garbage_rarely
 from rayrdma.actors.laboratory.participants import Participant, Participants, get_setup_results
-from rayrdma.actors.laboratory.round_monitor import REPORT_GRACE_S, STATUS_INTERVAL_S, RoundMonitor
+from rayrdma.actors.laboratory.round_monitor import (
+    REPORT_GRACE_S,
+    REPORT_S_PER_PROCESS,
+    STATUS_INTERVAL_S,
+    RoundMonitor,
+)
 from rayrdma.actors.laboratory.tracing.event_log import keeps_log
-from rayrdma.actors.laboratory.wiring import ActorTrace, Wiring
+from rayrdma.actors.laboratory.wiring import ActorTrace, Wiring, has_common_start
 from rayrdma.actors.process.sweeper import claim
 from rayrdma.actors.ray_support.cluster import Reaper
 from rayrdma.laboratory.faults.network import Network
@@ -55,6 +60,7 @@ class CoordinatorHost:
         self._scenario = wiring.scenario
         collect_garbage_rarely(self._scenario.n)
         self._byzantine = {*self._scenario.byzantine()}
+        self._has_common_start = has_common_start(self._scenario)
         self._network = Network(self._scenario.faults)
         self._participants = Participants(replace(wiring, folder=directory), nodes)
         self._node_monitor = NodeMonitor(nodes)
@@ -87,6 +93,8 @@ class CoordinatorHost:
         assert self._injector is not None
         timetable = self._injector.timetable
         self._reset_memories(instance)
+        if self._has_common_start:
+            self._prepare_processes(instance)
         began_s = max(0.0, timetable.elapsed_s)
         timetable.begin()
         parties = [party for party in (*self._participants.processes, *self._participants.memories) if party.alive]
@@ -131,6 +139,10 @@ class CoordinatorHost:
             losses=self._losses(),
             shortage=self._ram_watch.shortage,
             files={name: digest for each in monitor.reported.values() for name, digest in each.files.items()},
+            samples=[each.samples for each in monitor.reported.values()],
+            clock_error=self._participants.clock_error_ms,
+            notes=[note for each in monitor.reported.values() for note in each.notes],
+            has_run_its_duration=any(each.has_run_its_duration for each in monitor.reported.values()),
         )
 
     def _losses(self) -> list[str]:
@@ -179,7 +191,18 @@ class CoordinatorHost:
         back and has received the reset.
         """
         calls = {party.actor.reset.remote(instance): party for party in self._participants.memories if party.alive}
-        deadline = time.monotonic() + self._scenario.timeout + REPORT_GRACE_S
+        for party in self._await_calls(calls, self._scenario.timeout + REPORT_GRACE_S):
+            self._participants.mark_lost(party)
+
+    def _prepare_processes(self, instance: int) -> None:
+        """Let every host create its processes. The round itself deals with a host that is late."""
+        parties = [party for party in self._participants.processes if party.alive]
+        calls = {party.actor.prepare_round.remote(instance): party for party in parties}
+        self._await_calls(calls, self._scenario.timeout + REPORT_S_PER_PROCESS * self._scenario.n)
+
+    def _await_calls(self, calls: dict[Any, Participant], timeout: float) -> list[Participant]:
+        """Wait for the calls to actors on reachable nodes, and return the actors that have not responded in time."""
+        deadline = time.monotonic() + timeout
         while calls := {
             call: party for call, party in calls.items() if not self._node_monitor.is_unreachable(party.node)
         }:
@@ -191,9 +214,8 @@ class CoordinatorHost:
                 except RayActorError:
                     self._participants.mark_lost(party)
             if time.monotonic() > deadline:
-                for party in calls.values():
-                    self._participants.mark_lost(party)
-                return
+                break
+        return [*calls.values()]
 
     def pids(self) -> dict[str, int]:
         """Return the PID of every live process and memory, keyed by names such as "p0" and "m0"."""

@@ -9,7 +9,7 @@ from functools import partial
 from rayrdma.actors.laboratory.participants import Participant, Participants
 from rayrdma.actors.laboratory.reports import HostReport
 from rayrdma.actors.laboratory.timetable import TimedAction, Timetable
-from rayrdma.laboratory.faults.plan import After, Byzantine, ClockSkew, Crash, Fault, Partition, Restart
+from rayrdma.laboratory.faults.plan import After, Byzantine, ClockSkew, Crash, Down, Fault, Partition, Restart
 
 
 class FaultInjector:
@@ -77,7 +77,7 @@ class FaultInjector:
         unfinished = {each.process: each for host in hosts for each in host.processes if not each.has_finished}
         is_complete = all(each.stopped or id in self._byzantine for id, each in unfinished.items())
         for fault, at in self._confirmed.copy().items():
-            has_struck = at <= last_active_s or isinstance(fault, Restart)
+            has_struck = at <= last_active_s or isinstance(fault, Restart | Down)
             if isinstance(fault, Crash):  # it may be the reason why nothing has followed it
                 has_struck |= isinstance(fault.at, After) or fault.process in unfinished or not is_complete
             if has_struck:

@@ -13,10 +13,13 @@ from rayrdma.actors.laboratory.ledger import count_costs
 from rayrdma.actors.laboratory.reports import ByValue, InstanceReport
 from rayrdma.actors.laboratory.tracing.effects import order_effects
 from rayrdma.actors.laboratory.tracing.merge import merge_trace
+from rayrdma.actors.laboratory.tracing.notebook import merge_samples
+from rayrdma.actors.process.live_process import SECONDS_PER_MS
 from rayrdma.laboratory.checks.ending import is_over
 from rayrdma.laboratory.checks.observation import Holdup, Observation
 from rayrdma.laboratory.inputs.scenario import Scenario
-from rayrdma.model.trace import Crashed, Decided, Event, TookEffect
+from rayrdma.laboratory.samples import SampleBook
+from rayrdma.model.trace import Crashed, Decided, Event, Noted, TookEffect
 
 NOT_TRACED = "a run on Ray needs --trace for this"
 STILL_RUNNING = "the round on Ray was ended while processes were still waiting; use --engine sim"
@@ -39,6 +42,10 @@ class RoundRecord(ByValue):
         losses: as in `Observation`.
         shortage: why the round's actors were killed for lack of RAM, or an empty string.
         files: the digests of the files that the actors have used, if the scenario watches them.
+        samples: those of each actor.
+        clock_error: as in `Observation`.
+        notes: the first notes of the processes that have no log.
+        has_run_its_duration: whether an actor has stopped its processes at the end of the run's duration.
     """
 
     reports: Sequence[InstanceReport]
@@ -52,6 +59,10 @@ class RoundRecord(ByValue):
     losses: Sequence[str] = ()
     shortage: str = ""
     files: Mapping[str, str] = field(default_factory=dict)
+    samples: Sequence[SampleBook] = ()
+    clock_error: float = 0.0
+    notes: Sequence[Noted] = ()
+    has_run_its_duration: bool = False
 
 
 def observe(scenario: Scenario, record: RoundRecord) -> Observation:
@@ -62,12 +73,14 @@ def observe(scenario: Scenario, record: RoundRecord) -> Observation:
     alive = [report for report in correct if not report.stopped]
     logs = {report.process: load_result(report.events) for report in reports if report.events is not None}
     trace = None if record.why_no_trace else _build_trace(scenario, logs, record)
-    own_events = [event for log in logs.values() for event in log] if trace is None else trace
+    own_events = [event for log in (*logs.values(), record.notes) for event in log] if trace is None else trace
     log = sorted(_of_correct_processes(own_events, byzantine), key=attrgetter("time"))
     unknown = dict.fromkeys(("trace", "log"), record.why_no_trace) if trace is None else {}
     present = [report for report in alive if not report.absent]
     at_rest = not record.shortage and (record.came_to_rest or all(report.has_returned for report in present))
     holdup = None if record.shortage else _find_holdup(scenario, record, present, at_rest)
+    has_run_its_duration = record.has_run_its_duration and not (at_rest or record.shortage) and holdup is None
+    stopped_at = (scenario.duration or 0.0) * SECONDS_PER_MS if has_run_its_duration else record.lasted_s
     waits = {report.process: report.waiting_for for report in present if not report.has_finished or report.holdup}
     ended = at_rest and holdup is None and len(present) == len(alive)
     if not ended:
@@ -97,7 +110,12 @@ def observe(scenario: Scenario, record: RoundRecord) -> Observation:
         crashed=frozenset(range(scenario.n)) - unharmed,
         crashed_memories=frozenset(record.dead_memories),
         ended=ended,
-        stopped_at=None if at_rest else record.lasted_s,
+        stopped_at=None if at_rest else stopped_at,
+        duration=scenario.duration,
+        has_run_its_duration=has_run_its_duration,
+        samples=merge_samples(record.samples),
+        links=scenario.links,
+        clock_error=record.clock_error,
         live=True,
         unknown=unknown,
         losses=record.losses,
@@ -116,7 +134,9 @@ def _find_holdup(
     for holdup in Holdup.OWN_CODE, Holdup.SLOW_ACTOR:
         if any(report.holdup is holdup for report in present):
             return holdup
-    all_finished = all(report.has_finished for report in present)
+    if record.has_run_its_duration:
+        return None
+    all_finished = scenario.duration is None and all(report.has_finished for report in present)
     may_decide = any(each.is_only_settled for each in present) and any(each.awaits_new_timer for each in present)
     is_final = is_over(scenario.protocol, at_rest=at_rest, all_finished=all_finished, may_decide=may_decide)
     # The reports of the last actors can show that a round is over before the coordinator has ended it.
@@ -128,7 +148,7 @@ def _find_holdup(
 def _build_trace(scenario: Scenario, logs: Mapping[int, Sequence[Event]], record: RoundRecord) -> tuple[Event, ...]:
     # No actor was lost, so a process without a log had crashed before the round.
     every = {process: logs.get(process, [Crashed(0.0, "process", process)]) for process in range(scenario.n)}
-    returned = {report.process for report in record.reports if report.has_returned and not report.stopped}
+    returned = {each.process for each in record.reports if each.has_returned and not (each.stopped or each.is_away)}
     return tuple(merge_trace(scenario, every, order_effects(record.effects), record.dead_memories, returned))
 
 

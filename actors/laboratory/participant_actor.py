@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 import ray
 
+from rayrdma.actors.laboratory.clocks import ClockReading, read_clocks
 from rayrdma.actors.laboratory.devices import why_no_device
 from rayrdma.clusters.capacity import bytes_available, bytes_below_ulimit, private_bytes
 
@@ -58,6 +59,10 @@ class ParticipantHost:
         """Return this actor's PID, Ray node id and host identity, and why it lacks an RDMA device, if it does."""
         node = ray.get_runtime_context().get_node_id()
         return {"pid": os.getpid(), "node": node, "host": host_identity(), "no_device": why_no_device()}
+
+    def read_clocks(self) -> ClockReading:
+        """Return the clocks of this actor's node."""
+        return read_clocks()
 
     def measure_usage(self, pids: Iterable[int]) -> Usage:
         """Return the RAM that some processes take on this actor's node, and what is free there."""

@@ -11,6 +11,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +19,7 @@ import ray
 from ray.exceptions import GetTimeoutError, RayActorError, RayTaskError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
+from rayrdma.actors.laboratory.clocks import ClockOffset, ClockReading, clock_error_ms, measure_offset
 from rayrdma.actors.laboratory.memory import ALL_INSTANCES, MemoryActor
 from rayrdma.actors.laboratory.memory_backends import choose_memory_transport
 from rayrdma.actors.laboratory.memory_layout import MemoryLayout
@@ -49,6 +51,7 @@ class Participant:
         node: the id of the actor's Ray node.
         host: the identity of the actor's host. Actors with the same value can share memory.
         no_device: the reason why the host has no usable RDMA device, or an empty string if it has one.
+        clock_offset_ns: what must be added to the coordinator's monotonic clock to get that of a process actor.
     """
 
     actor: Any
@@ -59,6 +62,7 @@ class Participant:
     host: str = ""
     no_device: str = ""
     alive: bool = True
+    clock_offset_ns: int = 0
 
     @property
     def id(self) -> int:
@@ -88,6 +92,8 @@ class Participants:
         self._layout = MemoryLayout(self._scenario)
         self._by_process: dict[int, Participant] = {}
         self._by_memory: dict[int, Participant] = {}
+        self._clocks = {nodes[0]: ClockOffset()}
+        self._clocks_compared_at = 0.0
         self.uses_verbs = False
         self.activity = "starting actors", 0, 1
         self._lock = threading.Lock()
@@ -144,8 +150,27 @@ class Participants:
             calls.append(party.actor.connect.remote(addresses, peers, secrets, pids))
         connected = self._complete("connecting actors", calls)
         get_setup_results([party.actor.unlink.remote() for party in self.memories])
+        self._compare_clocks()
         get_setup_results([party.actor.beat.remote() for party in self.processes])
         return dict(sum((pairs for pairs, _ in connected), Counter())), sum(count for _, count in connected)
+
+    def _compare_clocks(self) -> None:
+        """Measure the clock of each node but the coordinator's, which is the first."""
+
+        def read(party: Participant) -> ClockReading:
+            reading: ClockReading = get_setup_results([party.actor.read_clocks.remote()])[0]
+            return reading
+
+        self._clocks_compared_at = time.monotonic()
+        for party in self.processes if self._wiring.tcp else ():
+            if party.node not in self._clocks:
+                self._clocks[party.node] = measure_offset(partial(read, party))
+            party.clock_offset_ns = self._clocks[party.node].offset_ns
+
+    @property
+    def clock_error_ms(self) -> float:
+        """By how much the clocks of two processes can differ now."""
+        return clock_error_ms(self._clocks.values(), time.monotonic() - self._clocks_compared_at)
 
     def _complete(self, stage: str, calls: list[Any]) -> list[Any]:
         """Return the results of one stage of the set-up, and show its progress in `activity`."""

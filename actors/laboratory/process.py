@@ -5,13 +5,13 @@ from __future__ import annotations
 import gc
 import time
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 import ray
 
 from rayrdma.actors.laboratory.devices import why_no_device
-from rayrdma.actors.laboratory.host.process_group import ProcessGroup
-from rayrdma.actors.laboratory.host.scheduler import POLL_INTERVAL_S, Scheduler
+from rayrdma.actors.laboratory.host.process_group import PreparedRound, ProcessGroup
+from rayrdma.actors.laboratory.host.scheduler import POLL_INTERVAL_S
 from rayrdma.actors.laboratory.open_files import reserve_files
 from rayrdma.actors.laboratory.participant_actor import ParticipantHost, collect_garbage_rarely
 from rayrdma.actors.laboratory.wiring import MemoryAddress, Peer, Wiring
@@ -69,11 +69,11 @@ class ProcessHost(ProcessGroup, ParticipantHost):
         gc.freeze()  # the connections stay, so the collector need not visit them during rounds
         return self.connections.count()
 
-    def _prepare_round(self, instance: int, timeout: float, epoch_ns: int, gone: Collection[int]) -> Scheduler:
+    def _create_round(self, instance: int) -> PreparedRound:
         if self._scheduler is not None and len(self._ids) >= MIN_PROCESSES_TO_COLLECT:
             self._scheduler = None
             gc.collect()
-        return super()._prepare_round(instance, timeout, epoch_ns, gone)
+        return super()._create_round(instance)
 
     def _connect_memories(self, address: MemoryAddress, memories: list[int], secrets: Mapping[int, str]) -> None:
         if address.transport == "shm":

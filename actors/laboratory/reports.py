@@ -11,9 +11,10 @@ from rayrdma.actors.laboratory.by_value import dump_result, load_result
 from rayrdma.actors.laboratory.ledger import Spending
 from rayrdma.laboratory.checks.observation import Holdup
 from rayrdma.laboratory.faults.plan import Fault
+from rayrdma.laboratory.samples import SampleBook
 from rayrdma.model.regions import Value
 from rayrdma.model.shared_files import FileUse
-from rayrdma.model.trace import Decided
+from rayrdma.model.trace import Decided, Noted
 
 
 class Progress(NamedTuple):
@@ -52,9 +53,10 @@ class HostStatus:
         current: the process that is taking its turn, or None.
         place: the source location that it is executing, if its step has lasted since the previous status.
         activity: a count that grows with whatever its processes do, apart from reading memories.
-        is_expecting: whether one of them waits for a timer or the end of a pause, or a message is being held back.
+        is_expecting: whether one of them waits for a timer, a pause or a downtime, or a message is being held back.
         expects_fault: whether a planned fault of one of them is due before the timeout.
-        trusted: the `fingerprint` of the processes that Omega trusts, or None if the protocol elects nobody.
+        trusted: the `fingerprint` of the processes that Omega trusts, or None while that changes or if the
+            protocol elects nobody.
         passed_probe: the number of the current `RestProbe` if all its processes have passed that, otherwise 0.
         sent, received: the number of frames of this round, by the host at the other end.
         empty_polls: how often the host has looked for a frame and found none.
@@ -103,6 +105,7 @@ class InstanceReport:
         stopped: whether it has crashed.
         has_returned: whether its protocol's code has returned.
         has_finished: whether it has finished, by the rule of `rayrdma.model.finishing`.
+        is_away: whether it is paused or down.
         waiting_for: what keeps it from finishing or, after that, from returning.
         holdup: set if its actor or its own code, and not the protocol, keeps it from taking a step.
         absent: the reason why the round did not wait for this unfinished process. Empty if it did wait.
@@ -136,6 +139,7 @@ class InstanceReport:
     spending: Spending | None = None
     is_only_settled: bool = False
     awaits_new_timer: bool = False
+    is_away: bool = False
 
     @property
     def decided(self) -> bool:
@@ -171,6 +175,8 @@ class HostReport(ByValue):
         sent: the number of frames that it has sent to each other host.
         files: its `used_files`, if the scenario watches them.
         file_uses: the files that its processes have opened.
+        samples, notes: those of its `Notebook`.
+        has_run_its_duration: whether it was still in the round at the end of the run's duration.
     """
 
     processes: Sequence[InstanceReport]
@@ -180,3 +186,6 @@ class HostReport(ByValue):
     sent: Mapping[int, int]
     files: Mapping[str, str] = field(default_factory=dict)
     file_uses: Collection[FileUse] = ()
+    samples: SampleBook = field(default_factory=SampleBook)
+    notes: Sequence[Noted] = ()
+    has_run_its_duration: bool = False

@@ -4,6 +4,9 @@
 `RestDetector` has proved that none will take another step. A round does not wait for a process on an unreachable node,
 or for one that a partition cuts off from all that have finished. The last round waits for a restart, and for the end of
 a partition, if that comes before its timeout. An earlier round leaves them to the next one.
+
+A round with a duration is over only at rest. Otherwise each host stops at the end of the duration by its own clock, and
+the timeout counts from then.
 """
 
 from __future__ import annotations
@@ -23,6 +26,7 @@ from rayrdma.actors.laboratory.reports import HostReport, HostStatus, InstanceRe
 from rayrdma.actors.laboratory.rest import LingerDetector, RestDetector, Wave
 from rayrdma.actors.laboratory.stalls import StallDetector
 from rayrdma.actors.laboratory.timetable import Timetable
+from rayrdma.actors.process.live_process import SECONDS_PER_MS
 from rayrdma.actors.process.omega import HANG_TIMEOUT_S
 from rayrdma.laboratory.checks.ending import is_over, may_linger
 from rayrdma.laboratory.checks.observation import Holdup
@@ -102,7 +106,8 @@ class RoundMonitor:
         self._timetable = timetable
         self._is_unreachable = is_unreachable
         self._byzantine = set(scenario.byzantine())
-        self._is_last = instance >= scenario.rounds
+        self._has_duration = scenario.duration is not None
+        self._awaits_faults = instance >= scenario.rounds or self._has_duration
         self._hosts: dict[int, RunningHost] = {}
         self._calls: dict[Any, tuple[RunningHost, Callable[[RunningHost, Any], None]]] = {}
         self._reports: list[InstanceReport] = []
@@ -113,7 +118,10 @@ class RoundMonitor:
         self._wave: dict[int, HostStatus] = {}
         self._wave_at = time.monotonic()
         self._poll_at = time.monotonic() + STATUS_INTERVAL_S
-        self._timeout_s = timetable.elapsed_s + scenario.timeout  # by the clock of the run
+        # Both by the clock of the run. Nothing that is planned after the limit belongs to this round.
+        duration_s = (scenario.duration or 0.0) * SECONDS_PER_MS
+        self._timeout_s = timetable.elapsed_s + duration_s + scenario.timeout
+        self._limit_s = self._timeout_s - scenario.timeout if self._has_duration else self._timeout_s
         self._began_ns = time.time_ns()
         # The waves would slow down every round of a benchmark. The simulator covers a built-in protocol's later steps.
         lingers = may_linger(scenario.protocol) and not scenario.protocol.__module__.startswith("rayrdma.")
@@ -165,7 +173,8 @@ class RoundMonitor:
         began = time.perf_counter_ns()  # read once, so that all traces have the same time origin
         gone = self._gone()
         for host in self._hosts.values():
-            call = host.party.actor.run_round.remote(self._instance, self._scenario.timeout, began, gone)
+            epoch_ns = began + host.party.clock_offset_ns
+            call = host.party.actor.run_round.remote(self._instance, self._scenario.timeout, epoch_ns, gone)
             self._calls[call] = host, self._on_report
         # Otherwise each actor reports as soon as its processes and their operations are done, which saves a call.
         if self._scenario.protocol.goes_on or self._scenario.faults or self._participants.dead_memories:
@@ -181,7 +190,7 @@ class RoundMonitor:
         """End the round if it is over or has timed out, and return whether it has been ended."""
         progress = [self._departed, *(host.progress for host in self._hosts.values())]
         at_rest = self.rest.is_at_rest or all(each.has_returned and not self._must_drain(each) for each in progress)
-        all_finished = all(each.has_finished for each in progress)
+        all_finished = not self._has_duration and all(each.has_finished for each in progress)
         may_decide = any(each.has_only_settled for each in progress)
         if all_finished and not may_decide and self._linger is not None and not self._linger.is_done:
             may_decide = True
@@ -189,7 +198,7 @@ class RoundMonitor:
         self.lasted_s = (time.time_ns() - self._began_ns) / 1e9
         protocol = self._scenario.protocol
         self.was_over = is_over(protocol, at_rest=at_rest, all_finished=all_finished, may_decide=may_decide)
-        if not self.was_over and self._network:
+        if not (self.was_over or self._has_duration) and self._network:
             self._cut_off = self._find_cut_off()
             self.was_over = bool(self._cut_off)
         if not self.was_over and self._timetable.elapsed_s < self._timeout_s:
@@ -202,7 +211,7 @@ class RoundMonitor:
         """Return whether the round waits for operations that processes have left behind, which may trigger a fault."""
         if not progress.unanswered or self._instance != self._scenario.rounds:
             return False  # an earlier round would run at the pace of the slowest memory
-        if any(cut.at < self._timeout_s < cut.until for cut in self._network.partitions):
+        if any(cut.at < self._limit_s < cut.until for cut in self._network.partitions):
             return False  # they may be held back until after the timeout
         return not progress.unanswered <= self._silent_memories()
 
@@ -213,7 +222,7 @@ class RoundMonitor:
 
     def _find_cut_off(self) -> set[int]:
         """Return the unfinished processes if all of them are cut off and the round does not wait, or else none."""
-        times = [self._timetable.elapsed_s, *[self._timeout_s] * self._is_last]
+        times = [self._timetable.elapsed_s, *[self._limit_s] * self._awaits_faults]
         if not (
             self.finished and all(any(cut.at <= at < cut.until for cut in self._network.partitions) for at in times)
         ):
@@ -372,16 +381,16 @@ class RoundMonitor:
 
     def _expects_fault(self, wave: Wave) -> bool:
         statuses = wave.statuses.values()
-        if not (self._is_last or any(status.unfinished for status in statuses)):
+        if not (self._awaits_faults or any(status.unfinished for status in statuses)):
             return False  # the fault will strike a later round
-        return self._timetable.is_pending(self._timeout_s) or any(status.expects_fault for status in statuses)
+        return self._timetable.is_pending(self._limit_s) or any(status.expects_fault for status in statuses)
 
     def _may_elect(self, wave: Wave) -> bool:
         """Return whether Omega's output may still change at some host."""
         if not self._scenario.protocol.elects:
             return False
         now = self._timetable.elapsed_s
-        if any(cut.at < self._timeout_s and now < cut.until for cut in self._network.partitions):
+        if any(cut.at < self._limit_s and now < cut.until for cut in self._network.partitions):
             return True
         expected = fingerprint(map(self._running_flags, self._participants.processes))
         return any(status.trusted != expected for status in wave.statuses.values())

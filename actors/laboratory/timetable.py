@@ -20,13 +20,17 @@ class Timetable:
         self._closed = threading.Event()
         self._started_at: float | None = None
 
-    def begin(self) -> None:
-        """Run the actions for time 0, and then start the clock and a thread for the others. Later calls do nothing."""
+    def begin(self, at: float | None = None) -> None:
+        """Run the actions for time 0, and then start the clock and a thread for the others. Later calls do nothing.
+
+        Args:
+            at: the monotonic time from which the clock counts, if that is not now.
+        """
         if self._started_at is not None:
             return
         while self._actions and self._actions[0][0] == 0:
             self._actions.popleft()[1]()
-        self._started_at = time.monotonic()
+        self._started_at = time.monotonic() if at is None else at
         if self._actions:
             threading.Thread(target=self._run, name="faults", daemon=True).start()
 
@@ -34,6 +38,11 @@ class Timetable:
     def elapsed_s(self) -> float:
         """The seconds since `begin`, or -1 before it."""
         return -1.0 if self._started_at is None else time.monotonic() - self._started_at
+
+    def since_start_s(self, monotonic: float) -> float:
+        """Return a monotonic time by this clock, which must have started."""
+        assert self._started_at is not None
+        return monotonic - self._started_at
 
     def _run(self) -> None:
         while self._actions:

@@ -12,10 +12,19 @@ from typing import Any
 
 from rayrdma.actors.laboratory.by_value import dump, load
 from rayrdma.laboratory.checks.registry import demands_trace
+from rayrdma.laboratory.faults.plan import Down
 from rayrdma.laboratory.inputs.scenario import Scenario
 
 MESSAGES, BEATS = "messages", "beats"
 FIRST_INSTANCE = 1
+
+
+def has_common_start(scenario: Scenario) -> bool:
+    """Return whether all hosts create their processes before a round starts, and time their faults from that start.
+
+    That costs a call in each round, so it is only done where the start-up would shorten a duration or a downtime.
+    """
+    return scenario.duration is not None or any(isinstance(fault, Down) for fault in scenario.faults)
 
 
 @dataclass(frozen=True)

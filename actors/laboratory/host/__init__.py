@@ -9,6 +9,7 @@ A run costs what its graph and its messages cost, by these rules:
     X4  A host has one failure detector, and none if the protocol elects nobody (`detector`).
     X5  A round starts when every link is up. A link slows its sender down, and drops nothing (`channel`).
     X6  A host with one process runs the same code.
+    X7  Partitions and links only hold traffic back, and a run without them does not pay (`network`, `link_router`).
 
 `process_group` puts these parts together. A host's id is that of its first process.
 """

@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import math
 import os
+import time
 from collections import deque
 from collections.abc import Iterable
 from heapq import heappop, heappush
+
+HAS_ALARM = hasattr(os, "timerfd_create")
+"""Whether a sleep can end between two milliseconds, to which ``poll`` rounds. That takes Python 3.13."""
 
 
 class Agenda:
@@ -24,6 +28,8 @@ class Agenda:
         self._known_timers: set[tuple[float, int]] = set()
         self._notified: deque[int] = deque()
         self._is_signalled = False
+        self._alarm = os.timerfd_create(time.CLOCK_MONOTONIC, flags=os.TFD_CLOEXEC) if HAS_ALARM else None
+        self._alarm_due = math.inf
 
     def restart(self, processes: Iterable[int]) -> None:
         """Forget the previous round, and make these processes ready."""
@@ -70,6 +76,15 @@ class Agenda:
         """The monotonic time of the earliest timer, or infinity."""
         return self._timers[0][0] if self._timers else math.inf
 
+    def set_alarm(self, due: float) -> int | None:
+        """Return a descriptor that is readable from a monotonic time on, or None if this Python has no such timer."""
+        if self._alarm is not None and due != self._alarm_due:
+            self._alarm_due = due
+            os.timerfd_settime(self._alarm, flags=os.TFD_TIMER_ABSTIME, initial=due)
+        return self._alarm
+
     def close(self) -> None:
-        """Release the descriptor."""
+        """Release the descriptors."""
+        if self._alarm is not None:
+            os.close(self._alarm)
         os.close(self.descriptor)

@@ -8,6 +8,7 @@ from time import monotonic
 from typing import Annotated, Any
 
 import msgspec
+from msgspec.structs import replace
 
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import MALFORMED_DATA_ERRORS
@@ -22,13 +23,14 @@ MAX_UNSENT_BYTES = 1 << 22
 """A process gets no turn while a full link holds back more than this of its messages."""
 STALL_TIMEOUT_S = 1.0
 """A link that has taken nothing for so long holds back no sender, or a paused or Byzantine host could block all."""
-PARCEL_OVERHEAD_BYTES, RECEIVER_BYTES = 24, 5
+PARCEL_OVERHEAD_BYTES, RECEIVER_BYTES, ARRIVAL_BYTES = 24, 5, 9
 
 
-class Parcel(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class Parcel(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
     """One encoded message for some processes of one host, with its causal depth.
 
     On a link, a parcel that ``continues`` holds only a piece of its message, and the next parcel has the next piece.
+    In a run with `Links`, ``arrivals`` has the time at which it reaches each receiver, in ms since the round began.
     """
 
     sender: Annotated[int, msgspec.Meta(ge=0)]
@@ -36,6 +38,7 @@ class Parcel(msgspec.Struct, frozen=True, array_like=True, gc=False):
     depth: int
     payload: bytes
     continues: bool = False
+    arrivals: list[float] | None = None
 
 
 class Bundle(msgspec.Struct, frozen=True, array_like=True):
@@ -85,6 +88,8 @@ class HostChannel:
         """Queue a parcel for `flush`."""
         for piece in (parcel,) if len(parcel.payload) <= BUNDLE_BYTES else _split(parcel):
             size = PARCEL_OVERHEAD_BYTES + RECEIVER_BYTES * len(piece.receivers) + len(piece.payload)
+            if piece.arrivals:
+                size += ARRIVAL_BYTES * len(piece.arrivals)
             self.unsent[host].append((piece, size))
             self.unsent_bytes[parcel.sender, host] += size
 
@@ -171,7 +176,7 @@ class HostChannel:
             if parcel.continues:
                 pieces.append(parcel.payload)
             elif pieces:
-                whole.append(Parcel(parcel.sender, parcel.receivers, parcel.depth, b"".join([*pieces, parcel.payload])))
+                whole.append(replace(parcel, payload=b"".join([*pieces, parcel.payload])))
                 pieces.clear()
             else:
                 whole.append(parcel)
@@ -183,5 +188,7 @@ def _split(parcel: Parcel) -> Iterator[Parcel]:
     payload: Any = memoryview(parcel.payload)
     for start in range(0, len(payload), BUNDLE_BYTES):
         end = start + BUNDLE_BYTES
-        continues = end < len(payload)
-        yield Parcel(parcel.sender, [] if continues else parcel.receivers, parcel.depth, payload[start:end], continues)
+        if end < len(payload):
+            yield Parcel(parcel.sender, [], parcel.depth, payload[start:end], continues=True)
+        else:
+            yield replace(parcel, payload=payload[start:])

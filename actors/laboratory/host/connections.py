@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from rayrdma.actors.laboratory.devices import shared_device
 from rayrdma.actors.laboratory.host.agenda import Agenda
-from rayrdma.actors.laboratory.host.partitions import LiveNetwork, PartitionedConnection
+from rayrdma.actors.laboratory.host.network import DelayedConnection, LiveNetwork
 from rayrdma.actors.laboratory.memory_layout import MemoryLayout, with_ranks
 from rayrdma.actors.laboratory.tracing.effects import EffectLog, NumberedConnection
 from rayrdma.laboratory.inputs.scenario import Scenario
@@ -141,9 +141,11 @@ class HostConnections:
         connection: Any = self._connectors[memory](memory, process)
         if len(users) < self._scenario.n:  # otherwise ranks equal ids
             connection = RankedConnection(connection, users)
-        if self._network and self._network.may_part(f"p{process}", f"m{memory}"):
+        network, scenario = self._network, self._scenario
+        if network.links is not None or (network and network.may_part(f"p{process}", f"m{memory}")):
+            is_own = memory == process and scenario.graph is not None and scenario.protocol.steps_locally
             wake_at = partial(self._agenda.wake_at, process)
-            connection = PartitionedConnection(connection, self._network, process, memory, wake_at)
+            connection = DelayedConnection(connection, network, process, memory, wake_at, is_own)
         if self._instance:
             connection.start(self._instance)
         self.of[process][memory] = connection
@@ -197,10 +199,12 @@ class HostConnections:
     def fans(self) -> dict[str, Any]:
         """Return a *fan* for each region, which writes a register on all memories in one call, or else nothing.
 
-        All memories must use shm, or all verbs. A fan bypasses partitions and never yields to another process.
+        All memories must use shm, or all verbs. A fan bypasses the network and never yields to another process.
         """
         memories = range(self._scenario.memories)
-        if len(self.of) > 1 or self._scenario.graph is not None or not memories or self._network:
+        if len(self.of) > 1 or self._scenario.graph is not None or not memories:
+            return {}
+        if self._network.partitions or self._network.links is not None:
             return {}
         ((process, reach),) = self.of.items()
         regions = [region for region in self.layout.declared if not region.covers]
@@ -235,6 +239,13 @@ class HostConnections:
             link.collect()
             if link.queued:
                 link.send_batch()
+
+    def release(self, process: int, memories: Iterable[int]) -> bool:
+        """Let the operations of a process that takes no steps cross their links. Return whether any has yet to."""
+        if self._network.links is None:
+            return False
+        connections = map(self.of[process].get, memories)
+        return sum(each.release() for each in connections if each is not None) > 0
 
     def unanswered(self) -> dict[int, int]:
         """Return the number of each batch in flight, by the first memory that this host reaches through its link."""

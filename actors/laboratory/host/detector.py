@@ -2,22 +2,30 @@
 
 It is `LiveOmega` with hosts in place of processes. A heartbeat says which of its host's processes run. The leader of a
 process is the first running process of a trusted host that no planned partition hides from it, as in the simulator.
+
+With `Links`, a process learns of a new leader one latency after its host's detector has. The heartbeats themselves are
+not delayed or lost, so no latency can cause a false suspicion.
 """
 
 from __future__ import annotations
 
 import contextlib
+import itertools
 import math
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
+from heapq import heappop, heappush
 from itertools import compress, cycle
+from time import monotonic
 
 import msgspec
 
-from rayrdma.actors.laboratory.host.partitions import LiveNetwork
+from rayrdma.actors.laboratory.host.network import LiveNetwork
 from rayrdma.actors.laboratory.reports import fingerprint
+from rayrdma.actors.process.live_process import SECONDS_PER_MS
 from rayrdma.actors.process.omega import SUSPICION_TIMEOUT_STEPS, LiveOmega, is_process_running
+from rayrdma.laboratory.link_model import LinkModel
 from rayrdma.model.regions import MALFORMED_DATA_ERRORS
 from rayrdma.transports.links import Inbox, Outbox
 
@@ -149,12 +157,24 @@ class HostDetector(LiveOmega):
         super().__init__(board.own, hosts, board, period, pids.get, turn, timeout_steps=timeout_steps)
         self.up = RunningProcesses(board.hosts, [*board.running])
         self._network = network
+        self._links = None if network.links is None else LinkModel(network.links, seed="")  # only for its latencies
         self._views = views
         self._notify = notify
         self._published: object = None
         # Processes on the same sides of all partitions form a group. It has one leader, and one candidate per host.
         self._groups = [_group_positions(members, network) for members in board.hosts]
         self._leaders = [0] * len(self._groups[board.own])
+        self._changes: list[tuple[float, int, int, int]] = []  # a heap of (due, number, process, leader)
+        self._numbers = itertools.count(1)
+        self._latest: dict[int, int] = {}  # the last leader that has been sent to each process
+        self._applied: dict[int, int] = {}  # the number of the last change that has reached it
+        self._is_changing = False
+
+    @property
+    def fingerprint(self) -> int | None:
+        """That of the trusted processes, or None while a change has not reached every process."""
+        trusted = self.up.fingerprint
+        return None if self._is_changing else trusted
 
     def step(self, counts: Mapping[int, int]) -> None:
         super().step(counts)
@@ -162,27 +182,48 @@ class HostDetector(LiveOmega):
         running = {host: self._board.running[host] for host in self._trusted_processes()}
         state = running, [cut.at <= now < cut.until for cut in self._network.partitions]
         if state != self._published:
-            self._published = state
+            self._published, self._is_changing = state, True
             hosts, earlier = self._board.hosts, self.up.flags[self._process]
             self.up = RunningProcesses(hosts, [running.get(host, bytes(len(each))) for host, each in enumerate(hosts)])
             has_resumed = int.from_bytes(running[self._process]) & ~int.from_bytes(earlier)
             self._update_views(now, bool(has_resumed))
+        if self._is_changing:
+            self._apply_changes()
 
     def _update_views(self, now: float, has_resumed: bool) -> None:
-        """Give the running processes their leaders. A process keeps its old one while it is paused."""
+        """Send the running processes their leaders. A process keeps its old one while it is paused."""
         members, flags = self.up.hosts[self._process], self.up.flags[self._process]
         firsts = (self.up.first_among(host, each) for host, groups in enumerate(self._groups) for each in groups)
         candidates = sorted(first for first in firsts if first is not None)
-        changed = []
+        seen_at = monotonic()
         for group, positions in enumerate(self._groups[self._process]):
             leader = self._network.leader(members[positions[0]], candidates, now)
             if leader != self._leaders[group] or has_resumed:
                 self._leaders[group] = leader
                 for process in (members[position] for position in positions if flags[position]):
-                    if self._views[process].leader != leader:
-                        self._views[process].leader = leader
-                        changed.append(process)
-        self._notify(changed)
+                    if (earlier := self._latest.get(process, 0)) != leader:
+                        self._latest[process] = leader
+                        # The lower of the two has caused the change: it has either returned or gone.
+                        due = seen_at + self._latency_s(min(earlier, leader), process)
+                        heappush(self._changes, (due, next(self._numbers), process, leader))
+
+    def _latency_s(self, sender: int, receiver: int) -> float:
+        if self._links is None or sender == receiver:
+            return 0.0
+        return self._links.latency(sender, receiver) * SECONDS_PER_MS
+
+    def _apply_changes(self) -> None:
+        """Give each process the leader that has reached it, unless a later change from nearby has overtaken that."""
+        changed, now = [], monotonic()
+        while self._changes and self._changes[0][0] <= now:
+            _, number, process, leader = heappop(self._changes)
+            if number > self._applied.get(process, 0):
+                self._applied[process] = number
+                self._views[process].leader = leader
+                changed.append(process)
+        if changed:
+            self._notify(changed)
+        self._is_changing = bool(self._changes)
 
     def _first_trusted(self) -> int:
         return min(self._trusted_processes(), key=self._board.first_running)

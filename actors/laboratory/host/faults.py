@@ -1,22 +1,27 @@
-"""The crashes, pauses and restarts of a host's own processes.
+"""The crashes, pauses, restarts and downtimes of a host's own processes.
 
 A host applies them itself, by one clock, so they combine in the same way wherever a process runs. A signal would hit
 every process of a host, and its trace. Only a host with one process and no trace is therefore also stopped during a
 pause. The coordinator kills a host whose processes have all crashed, once it has their reports.
+
+The clock alone says whether a process is down, and not the thread, which may be late. All hosts therefore agree, and
+processes that come up together lose none of each other's messages.
 """
 
 from __future__ import annotations
 
 import math
 import threading
+from bisect import insort
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
+from operator import attrgetter
 
 from rayrdma.actors.laboratory.host.agenda import Agenda
 from rayrdma.actors.laboratory.timetable import TimedAction, Timetable
 from rayrdma.actors.process.live_process import CrashCountdown
-from rayrdma.laboratory.faults.plan import After, Crash, Fault, Pause, Restart
+from rayrdma.laboratory.faults.plan import After, Crash, Down, Fault, Pause, Restart
 
 
 class HostFaults:
@@ -28,10 +33,12 @@ class HostFaults:
         on_pause: called when a pause has begun.
 
     Attributes:
-        running: a byte for each process in ``ids``, which is 0 while it is paused and once it has crashed.
+        running: a byte for each process in ``ids``, which is 0 while it is paused or down, and once it has crashed.
         crash_order: the processes in ``crashed``, in the order of their crashes.
         paused: the planned end of the pause of each paused process.
         due_restarts: the restarts that the scheduler has yet to apply.
+        downtimes: for each process that has any, those whose end the scheduler has yet to apply, in order.
+        round_began_s: the start of the current round, by the clock of the faults.
     """
 
     def __init__(
@@ -54,6 +61,8 @@ class HostFaults:
         self.crash_order: list[int] = []
         self.paused: dict[int, float] = {}
         self.due_restarts: dict[int, deque[Restart]] = {}
+        self.downtimes: dict[int, list[Down]] = {}
+        self.round_began_s = 0.0
         self._restart_times: defaultdict[int, list[float]] = defaultdict(list)  # of those not applied yet
         self._crash_times: dict[int, float] = {}
         self._applied: dict[Fault, float] = {}
@@ -75,6 +84,10 @@ class HostFaults:
                 self.due_restarts[process] = deque()
                 self._restart_times[process].append(at)
                 yield at, partial(self._queue_restart, fault)
+            case Down(process, at, until):
+                insort(self.downtimes.setdefault(process, []), fault, key=attrgetter("at"))
+                yield at, partial(self._begin_downtime, fault)
+                yield until, partial(self._resume, process)
 
     def _crash_now(self, process: int) -> None:
         after = self.countdowns[process].crash_after
@@ -107,6 +120,27 @@ class HostFaults:
             self.running[self._positions[process]] = process not in self.crashed
         self._agenda.notify([process])
 
+    def _begin_downtime(self, fault: Down) -> None:
+        self.running[self._positions[fault.process]] = False
+        self._agenda.notify([fault.process])
+
+    def is_gone(self, process: int) -> bool:
+        """Return whether a process has crashed, or will have before the first round's first step."""
+        return process in self.crashed or self._crash_times.get(process) == 0
+
+    def is_down(self, process: int) -> bool:
+        """Return whether a process is down now."""
+        if not (downtimes := self.downtimes.get(process)):
+            return False
+        now = self.timetable.elapsed_s
+        return any(each.at <= now < each.until for each in downtimes)
+
+    def begin_round(self, began: float) -> None:
+        """Drop the downtimes that had ended at a round's monotonic start time, because its processes are new."""
+        self.round_began_s = self.timetable.since_start_s(began)
+        for process, downtimes in self.downtimes.items():
+            self.downtimes[process] = [each for each in downtimes if self.round_began_s < each.until]
+
     def _queue_restart(self, fault: Restart) -> None:
         self.due_restarts[fault.process].append(fault)
         self._agenda.notify([fault.process])
@@ -123,8 +157,15 @@ class HostFaults:
             self._confirm(process, fault)
         return fault
 
+    def confirm_downtime(self, fault: Down) -> None:
+        """Record that the caller has taken a process down."""
+        with self._lock:
+            self._confirm(fault.process, fault)
+
     def will_restart(self, process: int, before_s: float = math.inf) -> bool:
-        """Return whether a restart of a process is due, or is planned before a time."""
+        """Return whether a restart of a process is due, or one or the end of a downtime is planned before a time."""
+        if (downtimes := self.downtimes.get(process)) and downtimes[0].until < before_s:
+            return True
         times = self._restart_times.get(process, ())
         return bool(times) and (bool(self.due_restarts[process]) or min(times) < before_s)
 

@@ -15,16 +15,16 @@ from rayrdma.actors.laboratory.by_value import dump_result
 from rayrdma.actors.laboratory.host.router import Mailbox
 from rayrdma.actors.laboratory.reports import InstanceReport, TimedDecision
 from rayrdma.actors.laboratory.tracing.event_log import EventLog, Recorder
-from rayrdma.actors.process.live_process import MAX_MESSAGES_PER_STEP, LiveProcess
+from rayrdma.actors.laboratory.tracing.notebook import Notebook
+from rayrdma.actors.process.live_process import MAX_MESSAGES_PER_STEP, SECONDS_PER_MS, LiveProcess
 from rayrdma.laboratory.checks.ending import may_linger
 from rayrdma.laboratory.checks.observation import Holdup
-from rayrdma.laboratory.faults.plan import Restart
 from rayrdma.model.errors import ProtocolError
 from rayrdma.model.finishing import Timers, describe_unfinished, has_finished, is_only_settled
 from rayrdma.model.outcomes import Outcome
 from rayrdma.model.regions import Record, Value
 from rayrdma.model.tasks import Completion
-from rayrdma.model.trace import Crashed, Decided, Event, Paused, Restarted, Resumed
+from rayrdma.model.trace import CameUp, Crashed, Decided, Event, Lost, Paused, Restarted, Resumed, WentDown
 from rayrdma.model.waits import Change, Sleep
 
 MAX_OPERATIONS_PER_TURN = 128
@@ -40,12 +40,29 @@ class HostedProcess(LiveProcess):
 
     ``value`` is its input, ``recorder`` is None unless the run is traced, and other arguments are those of
     `LiveProcess`.
+
+    Attributes:
+        is_down: whether the process is between `go_down` and `come_up`.
     """
 
     polls_remote_memories_rarely = False
 
-    def __init__(self, *args: Any, value: Value, mailbox: Mailbox, recorder: Recorder | None, **kwargs: Any) -> None:
+    def __init__(
+        self,
+        *args: Any,
+        value: Value,
+        mailbox: Mailbox,
+        recorder: Recorder | None,
+        notebook: Notebook,
+        duration: float | None,
+        **kwargs: Any,
+    ) -> None:
+        if duration is not None:
+            self.duration = duration
         self._recorder = recorder
+        self._notebook = notebook
+        mailbox.on_loss = self._record_loss
+        self.is_down = False
         self._crashed_at = 0.0
         self._is_paused = False
         self._acts = 0
@@ -65,6 +82,16 @@ class HostedProcess(LiveProcess):
     def _create_log(self) -> list[Event]:
         return [] if self._recorder is None else EventLog(self._recorder, self.id)
 
+    def start_clock(self, epoch_ns: int) -> None:
+        """Set the start of the round, which may come long after the process was created."""
+        self.epoch_ns = self._turn_began_ns = epoch_ns
+
+    def _has_time(self) -> bool:
+        return True
+
+    def _clock(self) -> float:
+        return (time.perf_counter_ns() - self.epoch_ns) / 1e6
+
     def crash(self) -> None:
         """Stop the process for good. Another thread may call this in the middle of a turn."""
         if not self.stopped:
@@ -77,11 +104,48 @@ class HostedProcess(LiveProcess):
             self.trace.append((Paused if is_paused else Resumed)(self._now(), self.id))
         self._is_paused = is_paused
 
+    def go_down(self) -> None:
+        """Record that the process is down. The caller gives it no turn until `come_up`."""
+        self._acts += 1
+        # Closing the tasks would run their ``finally`` clauses, which must wait for the restart, as in the simulator.
+        self._timers, self._pollers = [], []
+        self.is_down = True
+        if self.trace is not None:
+            self.trace.append(WentDown(self._now(), self.id))
+
+    def come_up(self) -> None:
+        """End a downtime with a restart. A process that has not begun does so in its next turn."""
+        self._acts += 1
+        self.is_down = False
+        if self.trace is not None:
+            self.trace.append(CameUp(self._now(), self.id))
+        if self._main is not None:
+            self.crash_and_restart(None)
+
+    def lose_messages(self, also_unhandled: bool) -> None:
+        """Record the loss of the messages that the process has missed, and of those that it had yet to handle."""
+        mailbox = self.mailbox
+        for envelopes in (mailbox.envelopes, mailbox.missed) if also_unhandled else (mailbox.missed,):
+            for envelope in envelopes:
+                self._record_loss(envelope.sender, self.id, envelope.payload)  # type: ignore[arg-type]
+            envelopes.clear()
+
+    def _record_loss(self, sender: int, to: int, message: Record) -> None:
+        if self.trace is not None:
+            self.trace.append(Lost(self._now(), sender, to, message))
+
     def note(self, what: str, value: Any) -> None:
         value = self._recorded_note(value)
-        if self.log is not None and not self.stopped:
+        if self.stopped:
+            return
+        if self.log is not None:
             self._acts += 1
             super().note(what, value)
+        if self.instead is None:
+            time_ms = self._clock()
+            self._notebook.samples.add(what, time_ms, self.id, value)
+            if self.log is None:
+                self._notebook.keep(time_ms * SECONDS_PER_MS, self.id, what, value)
 
     def write_all(self, memories: Collection[int], region: str, register: int, value: Any) -> list[Completion[Outcome]]:
         memories = [self._party(memory, "memory", len(self.memories)) for memory in memories]
@@ -124,13 +188,13 @@ class HostedProcess(LiveProcess):
         # The latency of a single decision omits the time that the round took to reach this process.
         self._decisions.append(TimedDecision(at_ns, event if self.slot else replace(event, time=self.elapsed())))
 
-    def crash_and_restart(self, fault: Restart) -> None:
-        """Simulate a crash and a restart: rerun the protocol with the stable storage that survives ``fault``."""
+    def crash_and_restart(self, writes: int | None) -> None:
+        """Simulate a crash and a restart: rerun the protocol with the first ``writes`` to stable storage, or all."""
         assert self._main is not None
         self._acts += 1
         self._inherited_decisions = len(self._decisions)
         self._main.fence()
-        self.restart(fault.writes)
+        self.restart(writes)
         self._timers, self._pollers = [], []
         if self.trace is not None:
             self.trace.append(Restarted(self._now(), self.id, len(self.stable.written)))
@@ -198,17 +262,18 @@ class HostedProcess(LiveProcess):
     @property
     def may_expect(self) -> bool:
         """Whether `is_expecting` can be true before the next event. This visits no timers."""
-        return bool(self._timers or self._is_paused or self.mailbox.envelopes) and not self.has_exited
+        may_step = self._timers or self._is_paused or self.is_down or self.mailbox.envelopes
+        return bool(may_step) and not self.has_exited
 
     @property
     def is_expecting(self) -> bool:
         """Whether the process has a step ahead that needs no message and no change of a memory."""
         has_timer = any(sleep.waiter is not None for _, _, sleep, _ in self._timers)
-        return not self.has_exited and (has_timer or self._is_paused or bool(self.mailbox.envelopes))
+        return not self.has_exited and (has_timer or self._is_paused or self.is_down or bool(self.mailbox.envelopes))
 
     def is_idle(self, dead_memories: Container[int]) -> bool:
         """Return whether only a message, a change of a memory or a new leader could make the process take a step."""
-        if self.stopped:
+        if self.stopped or (self.is_down and self.has_returned):
             return True
         if self._postponed or not all(memory in dead_memories for memory in self._pending):
             return False
@@ -268,6 +333,7 @@ class HostedProcess(LiveProcess):
             spending=self.mailbox.ledger.spending(time.perf_counter_ns() - self.epoch_ns, origin_ns),
             is_only_settled=self.is_only_settled,
             awaits_new_timer=self.awaits_new_timer,
+            is_away=self._is_paused or self.is_down,
         )
 
     def _pack_events(self, id: int, log: list[Event]) -> bytes:

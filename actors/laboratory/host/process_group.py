@@ -9,11 +9,11 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import Collection, Mapping, Sequence
-from contextlib import ExitStack, closing, nullcontext
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, contextmanager, nullcontext
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from rayrdma.actors.laboratory.devices import has_software_device
 from rayrdma.actors.laboratory.host.agenda import Agenda
@@ -23,15 +23,17 @@ from rayrdma.actors.laboratory.host.detector import HostBoard, HostDetector, Ome
 from rayrdma.actors.laboratory.host.faults import HostFaults
 from rayrdma.actors.laboratory.host.freezing import freeze_until
 from rayrdma.actors.laboratory.host.hosted_process import HostedProcess
-from rayrdma.actors.laboratory.host.partitions import LiveNetwork
+from rayrdma.actors.laboratory.host.link_router import LinkRouter
+from rayrdma.actors.laboratory.host.network import LiveNetwork
 from rayrdma.actors.laboratory.host.probe import ProbeRun, RestProbe
-from rayrdma.actors.laboratory.host.router import Mailbox, Router
+from rayrdma.actors.laboratory.host.router import Router
 from rayrdma.actors.laboratory.host.scheduler import Scheduler
 from rayrdma.actors.laboratory.ledger import Ledger
 from rayrdma.actors.laboratory.reports import HostReport, HostStatus, InstanceReport, Known, Progress
 from rayrdma.actors.laboratory.tracing.event_log import Recorder, keeps_log
-from rayrdma.actors.laboratory.wiring import BEATS, MESSAGES, ActorTrace, Peer, Wiring
-from rayrdma.actors.process.live_process import MIN_POLL_INTERVAL_S
+from rayrdma.actors.laboratory.tracing.notebook import Notebook
+from rayrdma.actors.laboratory.wiring import BEATS, MESSAGES, ActorTrace, Peer, Wiring, has_common_start
+from rayrdma.actors.process.live_process import MIN_POLL_INTERVAL_S, SECONDS_PER_MS
 from rayrdma.actors.process.omega import HEARTBEAT_PERIOD_S
 from rayrdma.laboratory.checks.observation import Holdup
 from rayrdma.laboratory.faults.behaviour import CollusionPlan
@@ -52,6 +54,14 @@ REMOTE_SLOWDOWN = 5
 CLOSE_TIMEOUT_S = 1.0
 
 
+class PreparedRound(NamedTuple):
+    """The parts of a round that take time to create."""
+
+    instance: int
+    router: Router
+    processes: dict[int, HostedProcess]
+
+
 class ProcessGroup:
     """Some of a run's processes, which take turns on one thread.
 
@@ -68,13 +78,18 @@ class ProcessGroup:
         self._scenario = scenario = wiring.scenario
         self._ids = ids
         self._resources = ExitStack()
-        self._network = LiveNetwork(scenario.faults)
+        self._network = LiveNetwork(scenario.faults, scenario.links)
         self._agenda = self._resources.enter_context(closing(Agenda()))
-        gets_signals = wiring.gets_signals(ids)
+        # A host holds the operations that are on their links, which a signal would stop too.
+        gets_signals = wiring.gets_signals(ids) and scenario.links is None
+        self._has_common_start = has_common_start(scenario)
         self._faults = HostFaults(scenario.faults, ids, gets_signals, self._agenda, self._on_crash, self._on_pause)
         counter = wiring.effect_counter_path if wiring.is_traced else None
         self.connections = HostConnections(scenario, ids, self._network, self._agenda, counter)
         self._recorder: Recorder | None = None
+        self._notebook = Notebook(len(ids) / scenario.n)
+        self._prepared: PreparedRound | None = None
+        self._has_run_its_duration = False
         self._resources.callback(self.connections.close)
         self._key = new_key()
         self._inboxes: dict[str, Inbox] = {}
@@ -95,7 +110,7 @@ class ProcessGroup:
         self._instance = self._ended_instance = self._left_instance = 0
         self._progress = 0, Progress()  # with its instance
         self._progressing = threading.Condition()
-        self._timeout_s = 0.0  # the current round's, by the clock of the faults
+        self._limit_s = 0.0  # the end of the current round's duration, or else its timeout, by the clock of the faults
         self._known_alive = scenario.n
         self._origin_ns = 0  # the round's start by the wall clock, if the hosts are on several nodes
         self._seen_step: int | None = None
@@ -153,55 +168,89 @@ class ProcessGroup:
 
     # Rounds
 
+    def prepare_round(self, instance: int) -> None:
+        """Create the processes of a round in advance, so that this takes none of its time."""
+        with self._busy, self._guarded():
+            if instance > self._instance:  # the coordinator may have stopped waiting for this call
+                self._prepared = self._create_round(instance)
+
     def run_round(self, instance: int, timeout: float, epoch_ns: int, gone: Collection[int] = ()) -> HostReport:
-        """Run one instance until the local processes return, `end_round` is called, or ``timeout`` seconds pass.
+        """Run one instance until the local processes return, `end_round` is called, or its time is up.
 
         Args:
-            epoch_ns: the round's start on the ``perf_counter_ns`` clock. Times in the trace are relative to it.
+            timeout: the seconds after which a round without a duration is stopped.
+            epoch_ns: the round's start on this node's ``perf_counter_ns`` clock. All its times are relative to it.
             gone: the hosts that take no part in this round.
         """
         # If this host was paused, it may receive a later round's call while the earlier round is still running.
         with self._busy:
             try:
-                deadline = time.monotonic() + timeout
-                watching = watching_files(is_actor=True) if self._scenario.watches_files else nullcontext()
-                with watching, shared_state_of(self._scenario.protocol).guard():
-                    scheduler = self._prepare_round(instance, timeout, epoch_ns, gone)
+                epoch_ns = min(epoch_ns, time.perf_counter_ns())  # the clocks of two nodes drift apart
+                duration = self._scenario.duration
+                deadline = (
+                    time.monotonic() + timeout if duration is None else epoch_ns / 1e9 + duration * SECONDS_PER_MS
+                )
+                with self._guarded():
+                    scheduler = self._begin_round(instance, deadline, epoch_ns, gone)
                     self._on_pause()  # the pause may have begun before the round
                     scheduler.run(deadline, lambda: self._ended_instance >= instance, partial(self._announce, instance))
+                    self._has_run_its_duration = duration is not None and time.monotonic() >= deadline
             finally:
                 self._leave(instance)
             return self.report_round()
 
-    def _prepare_round(self, instance: int, timeout: float, epoch_ns: int, gone: Collection[int]) -> Scheduler:
-        self._thread = threading.get_ident()
-        self._faults.timetable.begin()
-        self._network.begin()
-        self._timeout_s = self._faults.timetable.elapsed_s + timeout
-        if self._wiring.tcp:
-            epoch_ns = time.perf_counter_ns()  # the coordinator's clock is meaningless on another node
-            self._origin_ns = time.time_ns()
-        self._channel.start(instance, gone)
+    @contextmanager
+    def _guarded(self) -> Iterator[None]:
+        """Watch the files and the shared variables that protocol code uses in the block."""
+        watching = watching_files(is_actor=True) if self._scenario.watches_files else nullcontext()
+        with watching, shared_state_of(self._scenario.protocol).guard():
+            yield
+
+    def _create_round(self, instance: int) -> PreparedRound:
+        self._channel.start(instance, ())
+        self._network.reset_links(f"{self._scenario.seed}/{instance}")
         self.connections.start(instance)
         for fan in self._fans.values():
             fan.start(instance)
         protocol = self._scenario.protocol
         if self._wiring.is_traced:
             self._recorder = Recorder(protocol, self._wiring.trace_limit)
-        router = Router(self._ids[0], self._host_of, protocol, self._channel, self._network, self._agenda)
-        alive = [id for id in self._ids if id not in self._faults.crashed]
+        self._notebook = Notebook(len(self._ids) / self._scenario.n)
+        kind = Router if self._scenario.links is None else LinkRouter
+        router = kind(self._ids[0], self._host_of, protocol, self._channel, self._network, self._agenda, self._faults)
+        alive = [id for id in self._ids if not self._faults.is_gone(id)]
         self._refused_before = {id: self.connections.refused(id) for id in alive}
-        processes = {id: self._create_process(id, instance, epoch_ns, router) for id in alive}
-        # An earlier round leaves a restart that is not due yet to a later one.
-        awaits_restarts_s = self._timeout_s if instance >= self._scenario.rounds else 0.0
+        now_ns = time.perf_counter_ns()
+        return PreparedRound(instance, router, {id: self._create_process(id, instance, now_ns, router) for id in alive})
+
+    def _begin_round(self, instance: int, deadline: float, epoch_ns: int, gone: Collection[int]) -> Scheduler:
+        self._thread = threading.get_ident()
+        self._has_run_its_duration = False
+        began = epoch_ns / 1e9
+        self._faults.timetable.begin(began if self._has_common_start else None)
+        self._network.begin(began if self._has_common_start else None)
+        self._faults.begin_round(began)
+        self._limit_s = self._faults.timetable.elapsed_s + deadline - time.monotonic()
+        if self._wiring.tcp:
+            self._origin_ns = time.time_ns() - (time.perf_counter_ns() - epoch_ns)
+        prepared, self._prepared = self._prepared, None
+        if prepared is None or prepared.instance != instance:
+            prepared = self._create_round(instance)
+        _, router, processes = prepared
+        self._channel.gone = gone
+        self._network.round_began = began
+        for process in processes.values():
+            process.start_clock(epoch_ns)
+        # An earlier round leaves a restart that is not due yet to a later one, unless it has a duration to fill.
+        awaits_restarts = instance >= self._scenario.rounds or self._scenario.duration is not None
         self._scheduler = Scheduler(
             processes,
             self._agenda,
             router,
             self.connections,
             self._faults,
-            shared_state_of(protocol),
-            awaits_restarts_s,
+            shared_state_of(self._scenario.protocol),
+            self._limit_s if awaits_restarts else 0.0,
         )
         self._instance = instance
         return self._scheduler
@@ -216,7 +265,7 @@ class ProcessGroup:
             self.connections.of[id],
             f"{scenario.seed}/{instance}",
             value=scenario.inputs[id],
-            mailbox=Mailbox(router, id, ledger),
+            mailbox=router.create_mailbox(id, ledger),
             instance=instance,
             epoch_ns=epoch_ns,
             protocol=scenario.protocol,
@@ -225,6 +274,8 @@ class ProcessGroup:
             clockwork=self._faults.countdowns[id],
             identity=Identity(self._signers[id], self._verifier),
             recorder=self._recorder,
+            notebook=self._notebook,
+            duration=scenario.duration,
             graph=scenario.graph,
             pause=getattr(scenario.protocol, "poll_interval_s", MIN_POLL_INTERVAL_S),
             keeps_log=keeps_log(scenario.protocol),
@@ -243,6 +294,8 @@ class ProcessGroup:
             return replace(report, waiting_for=f"its own code to return ({self._place()})", holdup=Holdup.OWN_CODE)
         if id in self._faults.paused and not report.has_returned:
             return replace(report, waiting_for="the end of its pause", holdup=None)
+        if self._scheduler.processes[id].is_down and not report.has_returned:
+            return replace(report, waiting_for="the end of its downtime", holdup=None)
         return report
 
     def report_round(self) -> HostReport:
@@ -255,7 +308,18 @@ class ProcessGroup:
         applied = self._faults.take_applied()
         files = used_files() if self._scenario.watches_files else {}
         sent, uses = dict(self._channel.sent), self._scheduler.shared_state.file_uses.copy()
-        return HostReport(processes, crashed, applied, self._scheduler.last_active_s, sent, files, uses)
+        return HostReport(
+            processes,
+            crashed,
+            applied,
+            self._scheduler.last_active_s,
+            sent,
+            files,
+            uses,
+            samples=self._notebook.samples,
+            notes=self._notebook.notes,
+            has_run_its_duration=self._has_run_its_duration,
+        )
 
     def traced(self) -> ActorTrace:
         """Return what a traced round has recorded besides the processes' own events."""
@@ -325,8 +389,8 @@ class ProcessGroup:
             place=self._place() if earlier is not None and earlier == self._seen_step else "",
             activity=scheduler.activity,
             is_expecting=scheduler.is_expecting,
-            expects_fault=crashed < len(self._ids) and self._faults.timetable.is_pending(self._timeout_s),
-            trusted=None if self._detector is None else self._detector.up.fingerprint,
+            expects_fault=crashed < len(self._ids) and self._faults.timetable.is_pending(self._limit_s),
+            trusted=None if self._detector is None else self._detector.fingerprint,
             passed_probe=passed,
             sent=dict(self._channel.sent),
             received=dict(self._channel.received),
@@ -377,7 +441,7 @@ class ProcessGroup:
         if (scheduler := self._scheduler) is None or self._left_instance >= self._instance:
             return
         id = self._ids[0]
-        seconds = min(self._faults.seconds_to_freeze(id), self._timeout_s - self._faults.timetable.elapsed_s)
+        seconds = min(self._faults.seconds_to_freeze(id), self._limit_s - self._faults.timetable.elapsed_s)
         if seconds > 0 and id in scheduler.unfinished:
             freeze_until(time.monotonic() + seconds)
 

@@ -22,6 +22,8 @@ MAX_IDLE_SPINS = 2000
 """How often an idle host polls a Ray channel or an RDMA device before it sleeps between polls."""
 POLL_INTERVAL_S = 0.001
 """The shortest sleep that ``poll`` offers. The host spins for a timer that is due in less than half of it."""
+WAKE_UP_S = 0.00005
+"""A host ends its sleep this long before a timer is due, which is about what waking up takes."""
 MAX_SLEEP_S = 0.05
 """A broken TCP link reconnects only when it is polled."""
 
@@ -74,6 +76,7 @@ class Scheduler:
         self._faults = faults
         self._awaiting_memory: set[int] = set()
         self._awaiting_device: set[int] = set()
+        self._releasing: set[int] = set()  # the processes that take no steps, but have an operation on a link
         self._idle_spins = 0
         router.mailboxes = {id: process.mailbox for id, process in processes.items()}
         router.unreceived = lambda: (each for id in router.mailboxes for each in processes[id].unreceived())
@@ -97,6 +100,8 @@ class Scheduler:
                 self._idle_spins = 0
             if self._has_work():
                 self._wait(deadline)
+                if monotonic() > deadline:  # a host that wakes up late must not run beyond a duration
+                    return
 
     @property
     def step(self) -> int | None:
@@ -129,7 +134,7 @@ class Scheduler:
             probe_run.examine(due, self._agenda.ready)
 
     def _has_work(self) -> bool:
-        if self.router.mailboxes or self._awaiting_memory or self.router.channel.unsent:
+        if self.router.mailboxes or self._awaiting_memory or self._releasing or self.router.channel.unsent:
             return True
         # A planned fault also strikes a process that has returned, for as long as the others keep the round going.
         return bool(self._alive) and self._faults.timetable.is_pending()
@@ -166,9 +171,13 @@ class Scheduler:
         self._awaiting_device.discard(id)
         if id in self._faults.crashed:
             process.crash()
+            self._release_operations(id, process)
         elif id in self._faults.paused:  # the end of the pause wakes it
-            return process.set_paused(True)
-        elif self.router.channel.holds_back(id):
+            self._release_operations(id, process)
+            if not process.is_down:
+                process.set_paused(True)
+            return None
+        elif self.router.channel.holds_back(id) and not self._faults.is_down(id):
             return self._agenda.wake_at(id, monotonic() + POLL_INTERVAL_S)
         else:
             self.turns += 1
@@ -181,15 +190,47 @@ class Scheduler:
                 self.shared_state.sample()
         self._record_state(id, process)
 
+    def _release_operations(self, id: int, process: HostedProcess) -> None:
+        """Let the operations of a process take effect although it takes no step, because they have already left it."""
+        is_in_flight = self._connections.release(id, process.pending_memories)
+        # Any other process keeps its host at work by itself.
+        (self._releasing.add if is_in_flight and process.stopped else self._releasing.discard)(id)
+
     def _run_protocol(self, id: int, process: HostedProcess) -> None:
         process.set_paused(False)
         restarts = self._faults.due_restarts.get(id)
-        if restarts and process.has_begun:
-            process.crash_and_restart(self._faults.take_restart(id))
+        if restarts and process.has_begun and not process.is_down:
+            process.crash_and_restart(self._faults.take_restart(id).writes)
+            self.router.reset(id)
+        has_downtimes = id in self._faults.downtimes
+        if has_downtimes and self._follow_downtimes(id, process):
+            return self._release_operations(id, process)
         if process.take_turn() or restarts:
             self._agenda.wake(id)
-        if restarts is not None and process.has_returned and self._faults.will_restart(id):
+        if process.stopped:  # it has crashed at one of this turn's operations
+            self._release_operations(id, process)
+        elif (restarts is not None or has_downtimes) and process.has_returned and self._faults.will_restart(id):
             process.discard_messages()
+
+    def _follow_downtimes(self, id: int, process: HostedProcess) -> bool:
+        """Apply the starts and ends of a process's downtimes that have passed, and return whether it is down."""
+        downtimes, now_s = self._faults.downtimes[id], self._faults.timetable.elapsed_s
+        while downtimes and downtimes[0].at <= now_s and not process.stopped:
+            if not (process.has_begun or process.is_down) and downtimes[0].at > self._faults.round_began_s:
+                process.take_turn()  # only a process that is down from the start joins late, however late its host is
+                continue
+            if not process.is_down:
+                self._faults.confirm_downtime(downtimes[0])
+                process.go_down()
+                self.router.reset(id)
+            # Once the downtime is over, the mailbox may hold messages for the next incarnation.
+            is_over = downtimes[0].until <= now_s
+            process.lose_messages(also_unhandled=not is_over)
+            if not is_over:
+                return True
+            del downtimes[0]
+            process.come_up()
+        return False
 
     def _record_state(self, id: int, process: HostedProcess) -> None:
         """Record what a process waits for after its turn."""
@@ -216,22 +257,28 @@ class Scheduler:
             self._awaiting_memory.discard(id)
         else:
             self._awaiting_memory.add(id)
-            if id in self._connections.ports:
+            if id in self._connections.ports and not process.is_down:
                 self._awaiting_device.add(id)
 
     def _wait(self, deadline: float) -> None:
         """Return when a process may have an event."""
         if self._agenda.ready or self.router.channel.has_early_parcels:
             return None
-        seconds = min(deadline, self._agenda.next_timer, self.router.next_release) - monotonic()
+        due = min(deadline, self._agenda.next_timer, self.router.next_release)
+        seconds = due - monotonic()
         descriptors = [link.descriptor for link in self._connections.links if link.is_waiting]
         must_poll = bool(self._awaiting_device) or None in descriptors
         self._idle_spins += 1
         if seconds < POLL_INTERVAL_S / 2 or (must_poll and self._idle_spins < MAX_IDLE_SPINS):
             return os.sched_yield()  # with fewer cores than hosts, another one may have work to do
-        # Nothing signals that a full link has space again. `poll` rounds up, and a timer should not be late.
+        # Nothing signals that a full link has space again.
         longest = POLL_INTERVAL_S if must_poll or self.router.channel.unsent else MAX_SLEEP_S
-        self._sleep(min(seconds - POLL_INTERVAL_S / 2, longest), [each for each in descriptors if each is not None])
+        if seconds < longest + POLL_INTERVAL_S:
+            if (alarm := self._agenda.set_alarm(due - WAKE_UP_S)) is not None:
+                descriptors.append(alarm)
+            else:
+                seconds -= POLL_INTERVAL_S / 2  # `poll` rounds up, and a timer should not be late
+        self._sleep(min(seconds, longest), [each for each in descriptors if each is not None])
 
     def _sleep(self, seconds: float, descriptors: list[int]) -> None:
         queues = [self._connections.ports[id].completions for id in self._awaiting_device]

@@ -10,7 +10,7 @@ from rayrdma.laboratory.inputs.event_limit import BYTES_PER_EVENT
 from rayrdma.model.operations import map_stored_values
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import ENCODE, Record
-from rayrdma.model.trace import Decided, Delivered, Event, Issued, Noted, Responded, Sent, snapshot
+from rayrdma.model.trace import Decided, Delivered, Event, Issued, Lost, Noted, Responded, Sent, snapshot
 
 
 def keeps_log(protocol: type[Protocol]) -> bool:
@@ -34,7 +34,7 @@ class Recorder:
     def copy(self, event: Event) -> Event:
         """Return a copy that the protocol cannot change. What a process stores is a copy already."""
         self.used += 1
-        if type(event) is Sent or type(event) is Delivered:
+        if type(event) is Sent or type(event) is Delivered or type(event) is Lost:
             if (data := self._encode(event.message)) not in self._messages:
                 self._messages[data] = snapshot(event.message)
             return replace(event, message=self._messages[data])
@@ -62,7 +62,8 @@ class EventLog(list[Event]):
 
     def append(self, event: Any) -> None:
         recorder = self._recorder
-        if event.process != self._process:  # a Byzantine behaviour has changed its id, which nobody else sees
+        # A Byzantine behaviour may have changed its id, which nobody else sees. A loss names the message's sender.
+        if event.process != self._process and type(event) is not Lost:
             event = replace(event, process=self._process)
         if recorder.used <= recorder.limit:
             super().append(recorder.copy(event))

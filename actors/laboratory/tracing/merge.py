@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.graph import reachable_memories
 from rayrdma.model.memory import Memory
-from rayrdma.model.trace import Crashed, Delivered, Event, Issued, Responded, Sent, TookEffect, remove_same
+from rayrdma.model.trace import Crashed, Delivered, Event, Issued, Lost, Responded, Sent, TookEffect, remove_same
 
 Channel = tuple[type[Event], int, int]
 Token = tuple[Channel, Any]
@@ -39,7 +39,7 @@ def merge_trace(
         logs: the events of each process, in its own order.
         orders: for each memory, the process of each operation that took effect there.
         dead_memories: the earliest time of each memory's crash.
-        returned: the live processes that had returned. Their hosts discard what the simulator would still deliver.
+        returned: the running processes that had returned. Their hosts discard what the simulator would still deliver.
     """
     streams = [Stream(deque(log), keeps_intervals=True) for log in logs.values()]
     streams += [Stream(deque(effects), keeps_intervals=False) for effects in _effects(scenario, logs, orders)]
@@ -100,11 +100,13 @@ class Stream:
     Attributes:
         keeps_intervals: whether the times come from one clock, so that delaying an event shifts all later ones.
         offset: what has to be added to that clock's times.
+        is_at_loss: whether the next event is a link's loss of the message that the previous one has sent.
     """
 
     events: deque[Event]
     keeps_intervals: bool
     offset: float = 0.0
+    is_at_loss: bool = False
 
     @property
     def due(self) -> float:
@@ -139,7 +141,8 @@ class _Merger:
 
     def _consume_cause(self, number: int) -> bool:
         """Consume what the next event of a stream needs. If that is missing, make the stream wait and return False."""
-        if (token := _needed_by(self._streams[number].events[0])) is None:
+        stream = self._streams[number]
+        if stream.is_at_loss or (token := _needed_by(stream.events[0])) is None:
             return True
         channel, content = token
         contents = self._provided[channel]
@@ -158,12 +161,18 @@ class _Merger:
             stream.offset = self._now - event.time
         if stream.events:
             heappush(self._ready, (stream.due, number))
-        if (token := _provided_by(event)) is not None:
+        # Such a message is never offered to its receiver, which could take it for an equal one that was sent later.
+        stream.is_at_loss = bool(stream.events) and _is_lost_by_link(event, stream.events[0])
+        if not stream.is_at_loss and (token := _provided_by(event)) is not None:
             channel, content = token
             self._provided[channel].append(content)
             if (waiter := self._waiting.pop(channel, None)) is not None:
                 heappush(self._ready, (self._now, waiter))
         return event if event.time == self._now else replace(event, time=self._now)
+
+
+def _is_lost_by_link(event: Event, following: Event) -> bool:
+    return type(following) is Lost and type(event) is Sent and following.process == event.process
 
 
 def _provided_by(event: Event) -> Token | None:
@@ -177,6 +186,8 @@ def _provided_by(event: Event) -> Token | None:
 def _needed_by(event: Event) -> Token | None:
     if type(event) is Delivered:
         return (Sent, event.sender, event.process), event.message
+    if type(event) is Lost:
+        return (Sent, event.process, event.to), event.message
     if type(event) is TookEffect:
         return (Issued, event.process, event.number), None
     if type(event) is Responded:

@@ -22,9 +22,9 @@ def simulated_event_limit(n: int, memories: int) -> int:
     return max(EVENT_LIMIT, min(EVENTS_PER_PAIR * n * (n + memories), MAX_DEFAULT_EVENTS))
 
 
-def default_event_limit(n: int, memories: int) -> int:
+def default_event_limit(n: int, memories: int, has_duration: bool = False) -> int:
     """Return the default limit of a trace on Ray: that of the simulator, as far as it fits into half the free RAM."""
-    if (grown := simulated_event_limit(n, memories)) == EVENT_LIMIT:
+    if (grown := MAX_DEFAULT_EVENTS if has_duration else simulated_event_limit(n, memories)) == EVENT_LIMIT:
         return EVENT_LIMIT
     return max(EVENT_LIMIT, min(grown, bytes_available() // 2 // BYTES_PER_EVENT))
 

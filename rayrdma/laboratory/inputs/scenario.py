@@ -145,7 +145,7 @@ class Scenario:
     @property
     def event_limit(self) -> int:
         """The maximum number of events in the trace of a round on Ray."""
-        return self.max_events or default_event_limit(self.n, self.memories)
+        return self.max_events or default_event_limit(self.n, self.memories, self.duration is not None)
 
     def placement(self, machines: int) -> Placement:
         """Return the assignment of processes and memories to the given number of nodes."""

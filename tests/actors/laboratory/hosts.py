@@ -8,8 +8,10 @@ from dataclasses import replace
 
 from rayrdma.actors.laboratory.host.process_group import ProcessGroup
 from rayrdma.actors.laboratory.memory_layout import MemoryLayout
+from rayrdma.actors.laboratory.observing import NOT_TRACED, RoundRecord, observe
 from rayrdma.actors.laboratory.reports import Progress
 from rayrdma.actors.laboratory.wiring import Wiring
+from rayrdma.laboratory.checks.registry import check
 from rayrdma.transports.shm import Arena
 
 
@@ -44,6 +46,26 @@ def run_round(hosts, timeout=30):
         for host in hosts:
             host.end_round(1)
     return {report.process: report for each in rounds for report in each.result().processes if not report.stopped}
+
+
+def observed(scenario, *groups, timeout=30):
+    """Run a round until every host leaves it by itself, and return its observation, which has passed the checks."""
+    with hosts_of(scenario, *groups) as hosts, ThreadPoolExecutor(len(hosts)) as threads:
+        for host in hosts:
+            host.prepare_round(1)
+        began = time.perf_counter_ns()
+        reports = [*threads.map(lambda host: host.run_round(1, timeout, began), hosts)]
+        record = RoundRecord(
+            [each for report in reports for each in report.processes],
+            effects=[host.traced().effects for host in hosts if scenario.trace],
+            why_no_trace="" if scenario.trace else NOT_TRACED,
+            samples=[report.samples for report in reports],
+            notes=[note for report in reports for note in report.notes],
+            has_run_its_duration=any(report.has_run_its_duration for report in reports),
+        )
+    observation = observe(scenario, record)
+    assert check(observation) == []
+    return observation
 
 
 def decisions(scenario, *groups, tcp=False):

@@ -81,6 +81,7 @@ def test_omega_and_the_coordinator_ask_about_a_partitions_sides_and_not_its_proc
         host._detector.thread.join()
         network = host._detector._network = Mock(wraps=host._network)
         host._detector._update_views(1.0, has_resumed=True)
+        host._detector._apply_changes()
         assert [view.leader for view in host._views.values()] == [0] * 25 + [25] * 25
         assert [call.args[1] for call in network.leader.call_args_list] == [[0, 25]] * 2
     network = Network([cut])

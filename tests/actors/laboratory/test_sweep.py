@@ -6,8 +6,7 @@ import pandas
 import pytest
 
 from rayrdma import Sweep
-from rayrdma.laboratory.studies.sweep import api
-from rayrdma.laboratory.studies.sweep.drawing import Artist
+from rayrdma.laboratory.studies.sweep import api, page
 from rayrdma.laboratory.studies.sweep.pools import local_pool
 from tests.laboratory.studies.sweep import protocols
 
@@ -17,7 +16,7 @@ FAILS = f"{protocols.__file__}:Fails"
 
 @pytest.fixture(autouse=True)
 def undrawn(monkeypatch):
-    monkeypatch.setattr(Artist, "figures", lambda self: iter(()))
+    monkeypatch.setattr(page, "draw_figures", lambda view, load: ())
 
 
 def test_tasks_give_the_same_table_as_local_workers(tmp_path, monkeypatch):
