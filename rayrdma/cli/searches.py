@@ -13,6 +13,7 @@ from rayrdma.cli.output import print_command_result, progress_reporter, refuse_u
 from rayrdma.laboratory.checks.history import read_history
 from rayrdma.laboratory.checks.linearizability import check_linearizability
 from rayrdma.laboratory.inputs.scenario import check_size
+from rayrdma.laboratory.links import parse_links
 from rayrdma.laboratory.results.folder import full_path
 from rayrdma.laboratory.simulator.explore.draw import EXPLORED_FAULT_KINDS
 from rayrdma.laboratory.simulator.explore.exhaustive.system import Bounds
@@ -71,6 +72,9 @@ def explore(
     sizes: Sizes = None,
     columns: Columns = None,
     max_events: MaxEvents = None,
+    links: Annotated[
+        str | None, typer.Option(help="Lose messages (loss=0.01), keep each pair's in order (ordered), or both.")
+    ] = None,
     elections: Annotated[
         int | None, typer.Option(help="Exhaustive only: how many times each process may become leader.")
     ] = None,
@@ -93,6 +97,8 @@ def explore(
         raise UsageError("--strategy exhaustive runs in one local process; omit --engine and --address")
     if exhaustive and max_events is not None:
         raise UsageError("--strategy exhaustive follows every run to its end; omit --max-events")
+    if exhaustive and links is not None:
+        raise UsageError("--strategy exhaustive has links that reorder and never lose; omit --links or --strategy")
     if not exhaustive and ((elections, preemptions) != (None, None) or not reduction):
         raise UsageError(
             f"--elections, --preemptions and --no-reduction need --strategy exhaustive; {strategy} chooses at random"
@@ -130,6 +136,7 @@ def explore(
             processes=processes,
             memories=memories,
             max_events=max_events,
+            links=None if links is None else parse_links(links),
             strategy=strategy,
             faults=kinds,
             byzantine=[name for name in byzantine.split(",") if name],

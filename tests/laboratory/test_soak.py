@@ -35,7 +35,7 @@ class Swarm:
     def verdict(self, seed: int, outcome: Tally) -> str:
         """``ended``, or ``cut short`` after many events, or what is wrong with it."""
         for drawn, finding in outcome.findings.items():
-            return f"seed {drawn}: {', '.join(map(str, finding.wrong if finding else outcome.untold[drawn]))}"
+            return f"seed {drawn}: {', '.join(map(str, finding.wrong))}"
         return "ended" if outcome.ended else "cut short"
 
 

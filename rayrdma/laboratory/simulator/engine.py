@@ -24,6 +24,7 @@ from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.errors import UsageError
 
 from .budget import MemoryBudget, rare_collections
+from .chosen_links import Loses, MessageName
 from .effects import without_effect
 from .kernel import BATCH_EVENTS, Kernel
 from .run import observe, round_is_over
@@ -46,13 +47,14 @@ class Choices(msgspec.Struct, frozen=True, omit_defaults=True):
     Attributes:
         delays: every delay that the schedule returned, in order.
         leaderships, stabilises, detection: Omega's outputs, when it becomes accurate, and its crash detection delay.
-        order: if a chooser picked the events one by one, the position that it picked each time; all delays are then 1.
-            None if the delays decided the order.
+        order: if a chooser picked the events one by one, the position that it picked each time; all delays after
+            the recorded ones are then 1. None if the delays decided the order.
         events: the maximum number of events in the round.
         holds_starts: whether a pause also holds back the first step and a restart. Files up to 0.5.0 lack this field.
         shortage: why the memory budget ended the round, if it did. The replay then has no verdict either.
         drains_starts: whether the tasks that a first step makes ready run at once. Files up to 0.5.0 lack this field.
         resolution: the ticks of a delay. Files up to 0.5.0 lack this field.
+        lost: with an ``order``, the messages that the links lost.
     """
 
     delays: list[int | float]
@@ -65,10 +67,15 @@ class Choices(msgspec.Struct, frozen=True, omit_defaults=True):
     shortage: str = ""
     drains_starts: bool = False
     resolution: Annotated[int, msgspec.Meta(ge=1)] = 1
+    lost: tuple[MessageName, ...] = ()
+
+    @property
+    def loses(self) -> Loses:
+        return frozenset(self.lost).__contains__
 
     def schedule(self) -> Schedule:
         if self.order is not None:
-            return ScriptedOmega(self.leaderships, self.stabilises)
+            return ScriptedOmega(self.leaderships, self.stabilises, self.delays)
         return Recorded(self.delays, self.leaderships, self.stabilises, self.detection)
 
 
@@ -215,7 +222,7 @@ class _Round:
         """Run the kernel to its end, and return the choices with which it can be replayed."""
         if (replayed := self._replayed) is not None:
             if isinstance(kernel, Stepper):
-                kernel.run_with_chooser(ReplayChoices(replayed.order or ()), replayed.events)
+                kernel.run_with_chooser(ReplayChoices(replayed.order or ()), replayed.events, replayed.loses)
             else:
                 kernel.run(replayed.events, may_continue=may_continue)
             if self._shortage:

@@ -6,9 +6,11 @@ Always choosing position 0 therefore gives the constant schedule, and choosing a
 
 Faults and Omega's outputs are events like any other. One that is planned for a given time happens earlier if it is
 chosen, and later if others are. Three rules always hold: a timer never fires early, a pause never begins after its end,
-and Omega stays accurate once it has stabilised.
+and Omega stays accurate once it has stabilised. Time moves forward to each chosen event, so a process's clock shows
+that a sleep has lasted at least as long as it should.
 
-A run is fully described by its list of choices. They are small numbers, mostly 0, which makes a run easy to shrink.
+A run is fully described by its list of choices, and by the messages that its links lose. The choices are small numbers,
+mostly 0, which makes a run easy to shrink.
 """
 
 from __future__ import annotations
@@ -20,9 +22,11 @@ from typing import Any
 
 from rayrdma.laboratory.inputs.event_limit import EVENT_LIMIT
 from rayrdma.model.protocol import Protocol
+from rayrdma.model.regions import Value
 
+from .chosen_links import ChosenLinks, Loses, MessageName
 from .kernel import Kernel
-from .schedule import Constant, OmegaOutput
+from .schedule import Constant, OmegaOutput, Schedule
 from .world import Entry as Entry
 
 Chooser = Callable[[Sequence[Entry]], int]
@@ -30,11 +34,21 @@ Chooser = Callable[[Sequence[Entry]], int]
 
 
 class ScriptedOmega(Constant):
-    """A constant schedule in which Omega outputs the given ``leaderships`` until time ``stabilises``."""
+    """A schedule in which Omega outputs the given ``leaderships`` until time ``stabilises``.
 
-    def __init__(self, leaderships: Sequence[OmegaOutput] = (), stabilises: int = 0) -> None:
+    The first legs take the given ``delays``, and all others one.
+    """
+
+    def __init__(
+        self, leaderships: Sequence[OmegaOutput] = (), stabilises: int = 0, delays: Sequence[float] = ()
+    ) -> None:
         self._leaderships = leaderships
         self.stabilises = stabilises
+        self.is_constant = not delays
+        self._delays = iter(delays)
+
+    def delay(self, process: int, memory: int, now: float) -> float:
+        return next(self._delays, 1)
 
     def leaderships(self) -> Sequence[OmegaOutput]:
         return self._leaderships
@@ -46,6 +60,7 @@ class Stepper(Kernel):
     Attributes:
         choices: the positions that were chosen, without trailing zeros.
         numbers: the sequence numbers of the handled events, in the order in which they were handled.
+        lost: the messages that the links have lost.
         event_limit: the maximum number of events. Lowering it during the run ends the run earlier.
     """
 
@@ -53,10 +68,22 @@ class Stepper(Kernel):
 
     choices: list[int]
     numbers: list[int]
+    lost: Sequence[MessageName] = ()
     event_limit: int
 
-    def __init__(self, *arguments: Any, **options: Any) -> None:
-        super().__init__(*arguments, **options)
+    def __init__(
+        self,
+        protocol: type[Protocol],
+        inputs: Sequence[Value],
+        memories: int,
+        schedule: Schedule,
+        *arguments: Any,
+        **options: Any,
+    ) -> None:
+        super().__init__(protocol, inputs, memories, schedule, *arguments, **options)
+        self._schedule = schedule
+        if isinstance(schedule, ScriptedOmega) and schedule.is_constant and self.links is None:
+            self.fixed_delay = self.span(1)
         # A chooser may pick any event, so they all wait in one heap instead of the calendar.
         self._heap = sorted(self._calendar_entries())
         self.push = partial(heappush, self._heap)
@@ -65,20 +92,25 @@ class Stepper(Kernel):
     def quiescent(self) -> bool:
         return not self._heap
 
-    def run_with_chooser(self, choose: Chooser, event_limit: int = EVENT_LIMIT) -> None:
+    def run_with_chooser(self, choose: Chooser, event_limit: int = EVENT_LIMIT, loses: Loses | None = None) -> None:
         """Run the protocol, calling ``choose`` to pick each next event.
 
+        Args:
+            loses: picks the messages that are lost, if the run has links. Their ``loss`` itself loses none here.
         Raises:
             ProtocolError: the protocol broke a rule of the model.
         """
         self.choices, self.numbers, self.event_limit = [], [], event_limit
         choices, numbers = self.choices, self.numbers
         pending, shared_state = self._heap, self.shared_state
+        if self.links is not None:
+            links = ChosenLinks(self, self._schedule, self.links.ordered, loses)
+            self.transmit, self.lost = links.send, links.lost
         last = latest = 0
         sorted_until = -1
         try:
             self._begin()
-            now = self.now
+            base, one_delay = self.base, self.span(1)
             while pending and len(numbers) < self.event_limit:
                 if shared_state.is_sampling:
                     shared_state.sample()
@@ -94,13 +126,13 @@ class Stepper(Kernel):
                     choices.append(choice)
                     if choice:
                         last = len(choices)
-                time, rank = key >> 2, key & 3
-                if time > now:
-                    self.now = now = time
+                due, rank = key & -4, key & 3
+                if due > base:
+                    self.base = base = due
                 elif rank < latest:
                     # An event of an earlier rank was chosen after one of a later rank. Advance the time, because within
                     # one time step faults must come before effects, and effects before deliveries.
-                    self.now = now = now + 1
+                    self.base = base = base + one_delay
                 latest = rank
                 numbers.append(number)
                 handler(argument)
@@ -113,13 +145,16 @@ class Stepper(Kernel):
         """Run with the schedule's timing. Before each event, call ``show`` with the pending events, next one first."""
         self._begin()
         pending = self._heap
-        while pending and self.events < event_limit:
+        while pending and self.events < event_limit and not self.is_time_up:
             pending.sort()
             show(pending)
             key, _, handler, argument = heappop(pending)
             self.base = key & -4
             handler(argument)
             self.events += 1
+
+    def _end_duration(self, _: None) -> None:
+        self.is_time_up = True
 
     def pending(self) -> list[Entry]:
         """Return the pending events, sorted by when they are due."""

@@ -5,7 +5,7 @@ Seeds are fixed here: a mistake shows in some schedules, not in all.
 
 from __future__ import annotations
 
-from itertools import chain, count
+from itertools import count
 
 import pytest
 
@@ -108,8 +108,7 @@ def test_a_mistake_is_caught_and_can_be_run_again(mutant: Mutant) -> None:
     except NotGivingWay:  # no check need tell of that
         return
     print(f"caught in schedule {tally.schedules}")
-    reject_missing_names(chain(*tally.untold.values()))
-    for finding in filter(None, tally.findings.values()):
+    for finding in tally.findings.values():
         reject_missing_names(finding.wrong)
         again = finding.case.follow(finding.choices)
         assert again.wrong == finding.wrong

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import random
-import re
 from pathlib import Path
 from statistics import median
 from typing import Any
 
-import msgspec
 import pytest
 
 from rayrdma.laboratory.checks.goals import goals_of
@@ -16,6 +14,7 @@ from rayrdma.laboratory.faults.plan import Byzantine, ClockSkew, Crash, LostComp
 from rayrdma.laboratory.faults.tolerance import tolerance_on
 from rayrdma.laboratory.inputs.reference import LOGS, resolve
 from rayrdma.laboratory.simulator import watchdog
+from rayrdma.laboratory.simulator.explore import draw as drawing
 from rayrdma.laboratory.simulator.explore import hunt as hunting
 from rayrdma.laboratory.simulator.explore import search
 from rayrdma.laboratory.simulator.explore.draw import (
@@ -146,16 +145,14 @@ def test_a_finding_is_kept_where_other_runs_have_no_end(monkeypatch: pytest.Monk
     assert Search(protocol).smallest(finding, seconds=9) == shrink(finding)
 
 
-def test_what_shows_by_its_own_delays_alone_is_told_by_its_seed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_finding_that_needs_its_delays_keeps_them(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(hunting, "reproduce_from_choices", lambda drawn, course: None)
+    monkeypatch.setattr(drawing, "SEEDS_PER_PREFERRED_ORDERING", 1)  # that ordering has a schedule of delays
     protocol = next(mutant for mutant in MUTANTS if mutant.name == "a minority of acks decides").build()
     told = explore(protocol, "5000", jobs=1)
     assert told.violations == 1
-    ((what, *rest),) = map(msgspec.structs.astuple, told.found)
-    assert rest == [0, None, None]
-    assert what
-    alone = re.compile(r" \(seed \d+, occurs only with that schedule's timing: no replay\)$")
-    assert all(map(alone.search, what))
+    assert told.smallest is not None
+    assert told.smallest.verdict == "violated"
 
 
 # What a seed stands for

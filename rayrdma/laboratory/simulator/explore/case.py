@@ -13,6 +13,7 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from functools import partial
 
+from rayrdma.laboratory.checks.ending import ends_with_clients
 from rayrdma.laboratory.checks.goals import goals_met
 from rayrdma.laboratory.checks.observation import Observation, Violation
 from rayrdma.laboratory.checks.outcome import blocked, describe_blocked, has_used_up_rounds, must_terminate
@@ -28,6 +29,7 @@ from rayrdma.laboratory.faults.misfit import BehaviourFailed, BehaviourMisfit
 from rayrdma.laboratory.faults.plan import Crash, Fault, LostCompletion
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.laboratory.log_harness.replicated_log import ReplicatedLog
+from rayrdma.laboratory.simulator.chosen_links import Loses, MessageName
 from rayrdma.laboratory.simulator.determinism import trace_lines
 from rayrdma.laboratory.simulator.effects import without_effect
 from rayrdma.laboratory.simulator.engine import Choices, create_kernel, has_pauses
@@ -40,7 +42,7 @@ from rayrdma.model.consensus import CONSENSUS
 from rayrdma.model.errors import ProtocolError, RayrdmaError, ValueTooLarge
 from rayrdma.model.protocol import Protocol, tolerated_failures
 from rayrdma.model.shared_state import SharesState
-from rayrdma.model.trace import Event
+from rayrdma.model.trace import Event, Lost
 
 MAX_CASE_EVENTS = 20_000
 """The default event limit of a run. Far more than a normal run needs, but a protocol may retry forever."""
@@ -62,6 +64,13 @@ def requires_termination(protocol: type[Protocol]) -> bool:
     bounded in number, and one process may stay a view ahead of the others.
     """
     return not protocol.byzantine or tuple(protocol.problem) != CONSENSUS
+
+
+def has_losses(observation: Observation | None) -> bool:
+    """Return whether a run has lost a message. It then need not terminate, because no protocol claims that."""
+    if observation is None or observation.links is None:
+        return False
+    return any(type(event) is Lost for event in observation.trace or ())
 
 
 class TraceAwareChooser:
@@ -109,6 +118,18 @@ class _ShortRunStepper(_TimedStepper):
             self.event_limit = 0
 
 
+class _ServiceStepper(_TimedStepper):
+    """A stepper that stops when a service's clients have finished, as any run does. Its servers never would."""
+
+    @property
+    def event_limit(self) -> int:
+        return 0 if self.all_finished() else super().event_limit
+
+    @event_limit.setter
+    def event_limit(self, events: int) -> None:
+        self._max_events = events
+
+
 @dataclass(frozen=True)
 class Case:
     """The inputs of a single-round run, apart from the order of its events.
@@ -117,12 +138,18 @@ class Case:
         leaderships: the leaders that Omega names before it stabilises.
         stabilises: the time at which Omega becomes accurate.
         events: the maximum number of events in the run.
+        lost: the messages that the scenario's links lose.
+        delays: those of the first legs, if the run depends on what the processes' clocks show. All others are 1.
+        has_time: whether processes may read their clocks.
     """
 
     scenario: Scenario
     leaderships: tuple[OmegaOutput, ...] = ()
     stabilises: int = 0
     events: int = MAX_CASE_EVENTS
+    lost: tuple[MessageName, ...] = ()
+    delays: tuple[float, ...] = ()
+    has_time: bool = True
 
     def run(
         self,
@@ -131,21 +158,26 @@ class Case:
         trace: bool = True,
         short: bool = False,
         until: float = math.inf,
+        loses: Loses | None = None,
     ) -> CaseResult:
         """Run the case, check the run, and return the result.
 
         Args:
             choose: the chooser that picks each next event.
-            by: the schedule that sets when events are due. None means that every delay is 1.
+            by: the schedule that sets when events are due. None means the case's own ``delays``.
             trace: whether to record a trace.
             short: whether the run may stop as soon as every correct process has decided.
             until: the deadline, as a `time.monotonic` value.
+            loses: picks the messages that are lost. None means those in ``lost``.
         Raises:
             OutOfTime: the deadline has passed. The run has not been checked.
         """
-        schedule = by or ScriptedOmega(self.leaderships, self.stabilises)
-        stepper = create_kernel(_ShortRunStepper if short else _TimedStepper, self.scenario, schedule, trace=trace)
-        stepper.until = until
+        schedule = by or ScriptedOmega(self.leaderships, self.stabilises, self.delays)
+        kind = _ServiceStepper if ends_with_clients(self.scenario.protocol) else _TimedStepper
+        stepper = create_kernel(_ShortRunStepper if short else kind, self.scenario, schedule, trace=trace)
+        stepper.until, stepper.has_time = until, self.has_time
+        if loses is None and self.lost:
+            loses = frozenset(self.lost).__contains__
         if isinstance(choose, TraceAwareChooser):
             choose.trace = stepper.trace if stepper.trace is not None else ()
         observation, goals, misfit, failure = None, set[str](), None, None
@@ -153,7 +185,7 @@ class Case:
         ended = lingers = False
         try:
             with stepper.shared_state.guard(), Watchdog(), closing(stepper):
-                stepper.run_with_chooser(choose, self.events)
+                stepper.run_with_chooser(choose, self.events, loses)
                 observation = observe(stepper)
                 # Closing the stepper cancels the timers, so ask now.
                 ended = round_is_over(stepper) or (short and stepper.all_finished() and not stepper.has_only_settled())
@@ -175,7 +207,7 @@ class Case:
         ended = ended and observation is not None
         choices, has_struck = tuple(stepper.choices), partial(self._has_struck, stepper)
         outcome = observation, tuple(wrong), goals, ended, misfit, failure, unchecked
-        return CaseResult(choices, stepper.numbers, *outcome, has_struck, lingers)
+        return CaseResult(choices, stepper.numbers, *outcome, has_struck, lingers, tuple(stepper.lost))
 
     def _has_struck(self, stepper: Stepper, fault: Fault) -> bool:
         return fault not in without_effect(self.scenario.faults, stepper)
@@ -183,6 +215,8 @@ class Case:
     def _find_violations(self, stepper: Stepper, observation: Observation, checked: list[Checked]) -> list[Violation]:
         wrong = [each.violation for each in checked if each.violation is not None]
         protocol = self.scenario.protocol
+        if has_losses(observation):
+            return wrong
         # The clients of a built-in log make a fixed number of requests, for which the limit of events is ample.
         if not wrong and issubclass(protocol, ReplicatedLog) and not stepper.quiescent:
             wrong.append(Violation("termination", f"clients are still waiting after {stepper.events} events"))
@@ -213,7 +247,7 @@ class Case:
     def record(self, choices: Sequence[int]) -> Choices:
         """Return the choices in the form that a replay file stores."""
         return Choices(
-            [],
+            list(self.delays),
             list(self.leaderships),
             self.stabilises,
             ScriptedOmega.detection,
@@ -221,6 +255,7 @@ class Case:
             events=self.events,
             holds_starts=has_pauses(self.scenario),
             drains_starts=True,
+            lost=self.lost,
         )
 
 
@@ -241,6 +276,7 @@ class CaseResult:
         unchecked: the checks that the verdict depends on and that could not run, each with the reason.
         has_struck: returns whether one of the scenario's faults affected the run.
         lingers: whether it reached its limit while its round still lingered.
+        lost: the messages that its links lost.
     """
 
     choices: tuple[int, ...]
@@ -254,6 +290,7 @@ class CaseResult:
     unchecked: Mapping[str, str] = field(default_factory=dict)
     has_struck: Callable[[Fault], bool] = field(default=lambda fault: False, compare=False, repr=False)
     lingers: bool = False
+    lost: tuple[MessageName, ...] = ()
 
     @property
     def completed(self) -> bool:

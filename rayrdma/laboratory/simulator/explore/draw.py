@@ -10,15 +10,28 @@ import math
 import random
 from collections.abc import Container, Iterator, Sequence
 from dataclasses import dataclass, replace
+from typing import cast
 
 from rayrdma.laboratory.faults.behaviour import Behaviour
 from rayrdma.laboratory.faults.byzantine import attacks_on, resolve_behaviour
 from rayrdma.laboratory.faults.byzantine.generic import Equivocate, Garbage, GrabPermissions, SelectiveSilence, Silent
 from rayrdma.laboratory.faults.byzantine.twins import Twins
-from rayrdma.laboratory.faults.plan import After, Byzantine, ClockSkew, Crash, Fault, LostCompletion, Pause, Restart
+from rayrdma.laboratory.faults.plan import (
+    After,
+    Byzantine,
+    ClockSkew,
+    Crash,
+    Down,
+    Fault,
+    LostCompletion,
+    Pause,
+    Restart,
+)
 from rayrdma.laboratory.faults.tolerance import has_graph_tolerance, tolerance_on
 from rayrdma.laboratory.inputs.scenario import Scenario
+from rayrdma.laboratory.links import Links
 from rayrdma.laboratory.log_harness.replicated_log import ReplicatedLog
+from rayrdma.laboratory.simulator.chosen_links import Loses, MessageName
 from rayrdma.laboratory.simulator.schedule import Adversary, Jitter, OmegaOutput, Schedule, Storm
 from rayrdma.laboratory.simulator.stepper import Chooser, choose_first
 from rayrdma.model.graph import Graph, complete, graph_from_edges
@@ -95,6 +108,14 @@ ADVERSARIAL_PREFIX_EVENTS = (20, 60, 150)
 """The possible lengths, in events, of the adversarial period at the start of a run. After that period, events happen in
 the order in which they are due.
 """
+LOSS_RATES = (0.0, 0.03, 0.1, 0.3)
+"""The shares of lost messages from which a run draws one, besides the links' own. A rate of 1% would rarely lose the
+two or three messages that a bug needs, and a run without losses tests termination.
+"""
+LOSSY_MESSAGES = (15, 50, 200)
+"""The possible numbers of messages after which a run loses no more, so that retransmissions succeed."""
+DOWNTIME_PROBABILITY = 0.5
+"""The probability that, on given links, a process that restarts is down for a while instead."""
 
 
 class ChosenAttacks(str):
@@ -152,6 +173,7 @@ class Draw:
         by: the schedule that sets when events are due. None means that every delay is 1.
         kinds: the kinds of faults that this seed enabled and that apply to the protocol.
         has_partition: whether ``choose`` holds events back as a partition would.
+        loses: picks the messages that are lost, or None if none is. It is stateful too.
     """
 
     case: Case
@@ -159,9 +181,10 @@ class Draw:
     by: Schedule | None
     kinds: tuple[str, ...] = ()
     has_partition: bool = False
+    loses: Loses | None = None
 
     def run(self, short: bool = False, until: float = math.inf) -> CaseResult:
-        return self.case.run(self.choose, self.by, short=short, until=until)
+        return self.case.run(self.choose, self.by, short=short, until=until, loses=self.loses)
 
     def struck_kinds(self, course: CaseResult, known: Container[str]) -> Iterator[str]:
         """Yield the kinds of faults that affected this draw's run, except ``known`` ones, and the behaviours."""
@@ -177,7 +200,18 @@ class Draw:
 def _kind_of(fault: Fault) -> str:
     if isinstance(fault, Crash):
         return "crash" if fault.memory is None else "memory-crash"
-    return {Pause: "pause", LostCompletion: "lost-completion", ClockSkew: "clock-skew", Restart: "restart"}[type(fault)]
+    return {Pause: "pause", LostCompletion: "lost-completion", ClockSkew: "clock-skew"}.get(type(fault), "restart")
+
+
+class RandomLosses:
+    """Loses each of the first ``messages`` with probability ``rate``."""
+
+    def __init__(self, rng: random.Random, rate: float, messages: int) -> None:
+        self._random, self._rate, self._left = rng.random, rate, messages
+
+    def __call__(self, name: MessageName) -> bool:
+        self._left -= 1
+        return self._left >= 0 and self._random() < self._rate
 
 
 def draw(
@@ -187,12 +221,41 @@ def draw(
     kinds: Sequence[str] = EXPLORED_FAULT_KINDS,
     shape: Shape | None = None,
     events: int | None = None,
+    links: Links | None = None,
 ) -> Draw:
     """Derive a run from ``seed``. ``shape`` fixes the system size, and ``events`` caps the number of events.
 
     Each seed enables or disables each kind of fault (Groce et al., Swarm Testing, ISSTA'12), because a fault that is
     always enabled hides the bugs that appear only without it.
+
+    Args:
+        links: whether messages may be lost, and whether they stay in order. None means neither.
     """
+    drawn = _draw_without_links(protocol, seed, strategy, kinds, shape, events)
+    if links is None:
+        return drawn
+    rng, scenario = random.Random(f"links/{seed}"), drawn.case.scenario
+    faults = scenario.faults
+    # The other choosers place a restart themselves, and would leave a downtime until they have finished.
+    if rng.random() < DOWNTIME_PROBABILITY and not isinstance(drawn.choose, ReignChooser | ViewChooser):
+        faults = _with_downtime(rng, faults)
+    case = replace(drawn.case, scenario=replace(scenario, faults=faults, links=links))
+    rate = rng.choice((*LOSS_RATES, cast("float", links.loss))) if links.loss else 0.0
+    return replace(drawn, case=case, loses=RandomLosses(rng, rate, rng.choice(LOSSY_MESSAGES)) if rate else None)
+
+
+def _with_downtime(rng: random.Random, faults: tuple[Fault, ...]) -> tuple[Fault, ...]:
+    """Replace a process's restarts and pauses, which must not overlap a downtime, with one downtime."""
+    restart = next((fault for fault in faults if isinstance(fault, Restart)), None)
+    if restart is None:
+        return faults
+    kept = (each for each in faults if not (isinstance(each, Restart | Pause) and each.process == restart.process))
+    return *kept, Down(restart.process, restart.at, restart.at + rng.randrange(1, MAX_FAULT_TIME_DELAYS))
+
+
+def _draw_without_links(
+    protocol: type[Protocol], seed: int, strategy: str, kinds: Sequence[str], shape: Shape | None, events: int | None
+) -> Draw:
     rng = random.Random(f"{strategy}/{seed}")
     how = rng.choice(SWARM_ORDERINGS) if strategy == "swarm" else strategy
     if strategy == "swarm" and seed % SEEDS_PER_PREFERRED_ORDERING == 0:

@@ -14,13 +14,15 @@ from functools import partial
 
 from rayrdma.laboratory.checks.observation import Violation
 from rayrdma.laboratory.inputs.event_limit import EVENT_LIMIT
+from rayrdma.laboratory.links import Links
 from rayrdma.laboratory.simulator.determinism import check_deterministic
+from rayrdma.laboratory.simulator.schedule import Recorder, Schedule
 from rayrdma.laboratory.simulator.stepper import ReplayEventOrder
 from rayrdma.laboratory.simulator.watchdog import Watchdog
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.shared_state import shared_state_of
 
-from .case import Case, CaseResult, OutOfTime, requires_termination
+from .case import Case, CaseResult, OutOfTime, has_losses, requires_termination
 from .draw import EXPLORED_FAULT_KINDS, Draw, Shape, draw
 
 SEEDS_PER_DETERMINISM_CHECK = 100
@@ -57,6 +59,8 @@ class Finding:
 
     @classmethod
     def of(cls, case: Case, course: CaseResult) -> Finding:
+        if course.lost != case.lost:
+            case = replace(case, lost=course.lost)
         return cls(case, course.choices, course.wrong, len(course.numbers))
 
 
@@ -71,8 +75,8 @@ class Tally:
         completed: the number of those in which no process was blocked.
         endless: the seed of a run that had to end and did not finish even with a much higher limit, and its events.
         goals: the number of runs that met each coverage goal.
-        findings: the failing runs by seed. None means that the event choices alone did not reproduce the failure.
-        untold: the violations of the seeds whose finding is None.
+        findings: the failing runs by seed.
+        stalled: the number of runs that lost a message, and then were blocked or cut short.
         skipped: the Byzantine behaviours that do not fit the protocol, each with the reason.
         unchecked: the checks that the verdict depends on and that could not run, each with a seed and the reason.
         struck: the kinds of faults that affected a run, and each Byzantine behaviour as ``byzantine:NAME``.
@@ -85,8 +89,8 @@ class Tally:
     ended: int = 0
     completed: int = 0
     goals: Counter[str] = field(default_factory=Counter)
-    findings: dict[int, Finding | None] = field(default_factory=dict)
-    untold: dict[int, tuple[Violation, ...]] = field(default_factory=dict)
+    findings: dict[int, Finding] = field(default_factory=dict)
+    stalled: int = 0
     skipped: dict[str, str] = field(default_factory=dict)
     endless: tuple[int, int] | None = None
     unchecked: dict[str, str] = field(default_factory=dict)
@@ -101,7 +105,7 @@ class Tally:
         self.completed += other.completed
         self.goals += other.goals
         self.findings |= other.findings
-        self.untold |= other.untold
+        self.stalled += other.stalled
         self.skipped = other.skipped | self.skipped
         self.unchecked = other.unchecked | self.unchecked
         self.struck |= other.struck
@@ -125,6 +129,7 @@ def hunt(
     only: Container[str] | None = None,
     events: int | None = None,
     seeks_endless: bool = False,
+    links: Links | None = None,
 ) -> Tally:
     """Run and check each seed, and return the tally.
 
@@ -136,6 +141,7 @@ def hunt(
         only: the names of the checks whose violations count as findings. None means all checks.
         events: the maximum number of events in a run. None keeps the limit that `draw` sets.
         seeks_endless: whether to continue each run that has to end and is cut short, until one is endless.
+        links: as for `draw`.
 
     Raises:
         ProtocolError: the protocol is not deterministic. All failing runs and a sample of the others are run twice to
@@ -149,13 +155,14 @@ def hunt(
         cutoff = began + max_seconds + GRACE_S
         for seed in seeds:
             # Choosers are stateful, so each run of a seed needs a fresh draw.
-            redraw = partial(draw, protocol, seed, strategy, kinds, shape, events)
+            redraw = partial(draw, protocol, seed, strategy, kinds, shape, events, links)
             try:
                 drawn, course = _run_seed(protocol, seed, redraw, cutoff)
             except OutOfTime:
                 break
             must_end = requires_termination(protocol) or not drawn.case.scenario.faults
-            may_be_endless = seeks_endless and must_end and not (course.ended or tally.endless)
+            is_stalled = not course.completed and has_losses(course.observation)
+            may_be_endless = seeks_endless and must_end and not (course.ended or tally.endless or is_stalled)
             lingers = course.lingers and events is None and tally.schedules % SEEDS_PER_LINGERING_RUN == 0
             if (may_be_endless or lingers) and not (course.wrong or course.misfit):
                 drawn = redraw()
@@ -166,12 +173,13 @@ def hunt(
                     if may_be_endless:  # or a livelock could pass by using up the budget
                         tally.endless = seed, max(late.events, len(course.numbers))
                     break
-                if may_be_endless and not (course.ended or course.wrong):
+                if may_be_endless and not (course.ended or course.wrong or has_losses(course.observation)):
                     tally.endless = seed, drawn.case.events
             if course.failure is not None and only is None:
                 raise course.failure
             tally.schedules += 1
             tally.completed += course.completed
+            tally.stalled += is_stalled
             tally.events += len(course.numbers)
             tally.ended += course.ended
             tally.goals.update(course.goals)
@@ -181,9 +189,8 @@ def hunt(
             if course.misfit is not None:
                 tally.skipped.setdefault(course.misfit.behaviour, str(course.misfit))
             if course.wrong and (only is None or any(violation.check in only for violation in course.wrong)):
-                finding = tally.findings[seed] = reproduce_from_choices(drawn, course)
-                if finding is None:
-                    tally.untold[seed] = course.wrong
+                finding = reproduce_from_choices(drawn, course)
+                tally.findings[seed] = finding or _reproduce_with_delays(replace(redraw(), case=drawn.case))
                 if len(tally.findings) >= enough:
                     break
             if time.monotonic() > until:
@@ -224,6 +231,18 @@ def reproduce_from_choices(drawn: Draw, course: CaseResult) -> Finding | None:
     """
     if drawn.by is None:
         return Finding.of(drawn.case, course)
-    case = replace(drawn.case, leaderships=tuple(drawn.by.leaderships()), stabilises=drawn.by.stabilises)
+    case = replace(_with_omega_of(drawn.case, drawn.by), lost=course.lost)
     again = case.run(ReplayEventOrder(course.numbers))
     return Finding.of(case, again) if again.wrong else None
+
+
+def _reproduce_with_delays(drawn: Draw) -> Finding:
+    """Run a fresh draw, and return a finding that keeps its schedule's delays, on which a protocol's clock depends."""
+    assert drawn.by is not None
+    recorder = Recorder(drawn.by)
+    course = replace(drawn, by=recorder).run()
+    return Finding.of(replace(_with_omega_of(drawn.case, recorder), delays=tuple(recorder.delays)), course)
+
+
+def _with_omega_of(case: Case, schedule: Schedule) -> Case:
+    return replace(case, leaderships=tuple(schedule.leaderships()), stabilises=schedule.stabilises)

@@ -40,7 +40,7 @@ def describe_pending(entry: Entry) -> EventDescription:
         case "_response":
             operation = argument[0]
             return RESPONSE, operation.process.id, operation.memory, operation
-        case "_delivery":
+        case "_delivery" | "_deliver_in_order":
             return DELIVERY, argument[1], argument[0], argument[2]
         case "_timer":
             return TIMER, argument[0].id, NO_PROCESS, argument[1]

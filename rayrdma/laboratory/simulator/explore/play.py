@@ -16,6 +16,8 @@
 then the remaining events happen in the order in which they are due. If several pending events have the same line, a
 suffix such as ``(2)`` selects the second one that is due.
 
+A play has no time, so a protocol that calls ``process.now()`` cannot run in one.
+
 ``p2 restarts`` keeps p2's stable storage, and ``p2 restarts with 0 writes`` discards it.
 
 A ``leads`` line stands for many events: everything that can happen while that process leads (a *reign*)::
@@ -203,7 +205,8 @@ def play_of(scenario: Scenario, first: Sequence[int], lines: Sequence[tuple[int,
             raise UsageError(f"line {number}: {line[:60]!r} is not a valid play line; for example: {EXAMPLES}")
     scenario = replace(scenario, faults=tuple(faults))
     goes_on = bool(lines) and lines[-1][1] == CONTINUE_LINE
-    case = Case(scenario, tuple(leaderships), accurate, MAX_CASE_EVENTS if goes_on or reigns else len(lines))
+    events = MAX_CASE_EVENTS if goes_on or reigns else len(lines)
+    case = Case(scenario, tuple(leaderships), accurate, events, has_time=False)
     if reigns and not goes_on:
         chooses = _PlayChooser(lines, reigns)
         case.run(chooses)  # run once to count the events that the lines expand to
@@ -251,6 +254,8 @@ def _value(number: int, header: str, text: str) -> Any:
 def write_play(finding: Finding) -> str | None:
     """Return the text of a play that reproduces a finding, or None if a play cannot express the finding's faults."""
     scenario, lines = finding.case.scenario, list[str]()
+    if finding.case.lost or (scenario.links is not None and scenario.links.ordered):  # a play's links do neither
+        return None
     finding.case.run(record_chosen(ReplayChoices(finding.choices), _play_lines, lines))
     # A process or memory that crashes at time 0 becomes a "crashes" line before all other events. In the play it
     # starts, but crashes before anyone hears from it.
@@ -292,7 +297,14 @@ def first_leaders(leaderships: Sequence[OmegaOutput], n: int) -> list[int]:
 def _reproduces(text: str, finding: Finding) -> bool:
     """Return whether the play in ``text`` violates a check that ``finding`` violates."""
     try:
-        course = read_play(text, finding.case.scenario.protocol).run()
+        play = read_play(text, finding.case.scenario.protocol)
+        course = play.run()
+        # The refusal of `now()` is an error of the protocol too, but not the one that was found.
+        if (
+            course.observation is None
+            and replace(play, case=replace(play.case, has_time=True)).run().wrong != course.wrong
+        ):
+            return False
     except UsageError:
         return False
     return not {violation.check for violation in course.wrong}.isdisjoint(wrong.check for wrong in finding.wrong)

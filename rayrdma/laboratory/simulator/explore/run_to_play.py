@@ -16,7 +16,7 @@ from pathlib import Path
 
 from msgspec.structs import astuple
 
-from rayrdma.laboratory.faults.plan import Crash
+from rayrdma.laboratory.faults.plan import Crash, Down
 from rayrdma.laboratory.inputs.reference import reference_to
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.laboratory.simulator.engine import Choices, create_kernel
@@ -106,7 +106,8 @@ def replay_first_round(
     Args:
         see: called at the start of the run and after each handled event. Returning False stops the replay.
     """
-    stepper, follow = create_kernel(Stepper, scenario, choices.schedule()), ReplayChoices(choices.order or ())
+    stepper = create_kernel(Stepper, scenario, choices.schedule(), resolution=choices.resolution)
+    follow = ReplayChoices(choices.order or ())
     trace, lines = stepper.trace or [], _Lines()
     stepper.trace, stepper.holds_starts, stepper.drains_starts = trace, choices.holds_starts, choices.drains_starts
     coming = HandledEvent(None, 0, 0, 0)
@@ -122,7 +123,10 @@ def replay_first_round(
 
     with closing(stepper):
         with suppress(_StopRun):
-            (stepper.run_with_observer if choices.order is None else stepper.run_with_chooser)(choose, choices.events)
+            if choices.order is None:
+                stepper.run_with_observer(choose, choices.events)
+            else:
+                stepper.run_with_chooser(choose, choices.events, choices.loses)
             see(stepper, replace(coming, last=len(trace)))
         return tuple(trace)
 
@@ -147,6 +151,7 @@ def convert_to_play(
     planned, why = _plan(header_scenario, happenings, trace)
     case = play_of(header_scenario, first, list(enumerate((line for lines in planned for line in lines), 1))).case
     stepper = create_kernel(Stepper, case.scenario, ScriptedOmega(case.leaderships, case.stabilises))
+    stepper.has_time = False
     lines, verified, options = _Lines(), list[list[str]](), dict[int, list[Option]]()
 
     def choosing() -> Iterator[int]:
@@ -194,6 +199,10 @@ def _header_limitation(scenario: Scenario) -> str:
         return "the inputs of a play must be strings or integers"
     if scenario.register_bytes is not None:
         return "a play cannot change the register size"
+    if scenario.links is not None or scenario.duration is not None:
+        return "a play has no links and no duration"
+    if any(isinstance(fault, Down) for fault in scenario.faults):
+        return "a play cannot keep a process down"
     graph = scenario.graph
     if graph is not None and scenario.protocol.needs_resilience:
         expressible = graph if graph == complete(graph.n) else graph_from_edges(graph.n, ())

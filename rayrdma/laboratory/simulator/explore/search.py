@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from rayrdma.clusters.capacity import processors
+from rayrdma.laboratory.links import Links
 from rayrdma.laboratory.simulator.determinism import TraceLines, check_deterministic
 from rayrdma.model.errors import NotGivingWay, UsageError
 from rayrdma.model.protocol import Protocol
@@ -106,6 +107,7 @@ class Search:
         jobs: the number of worker processes. None means one per core.
         enough: the number of findings at which the search stops.
         shape: the system to search. None draws one of the protocol's small systems for each seed.
+        links: whether messages may be lost, and whether they stay in order. None means neither.
     """
 
     protocol: type[Protocol]
@@ -115,6 +117,7 @@ class Search:
     jobs: int | None = None
     enough: int = 1
     shape: Shape | None = None
+    links: Links | None = None
 
     def __post_init__(self) -> None:
         if self.strategy not in STRATEGIES:
@@ -203,7 +206,7 @@ class Search:
         """
         usual = shapes_of(self.protocol)[-1]
         events = usual.event_limit(self.protocol, usual)
-        return draw(self.protocol, self.seed, self.strategy, self.kinds, self.shape, events).run().lines()
+        return draw(self.protocol, self.seed, self.strategy, self.kinds, self.shape, events, self.links).run().lines()
 
     def _hunt(self, share: _Share, seeks_endless: bool) -> Tally:
         return hunt(
@@ -216,6 +219,7 @@ class Search:
             max_seconds=share.seconds,
             enough=self.enough,
             seeks_endless=seeks_endless,
+            links=self.links,
         )
 
     def smallest(self, finding: Finding, seconds: float) -> Finding:
@@ -263,9 +267,10 @@ class Search:
                     max_seconds=until - time.monotonic(),
                     only={finding.wrong[0].check},
                     events=max_events,
+                    links=self.links,
                 )
                 seed += tally.schedules
-                for other in filter(None, tally.findings.values()):
+                for other in tally.findings.values():
                     shorter.append(end_early(other))
                     max_events = shorter[-1].events - 1
         return shorter[-MAX_SHORTER_FINDINGS:]

@@ -1,4 +1,4 @@
-"""Shrinking of a failing run: fewer faults, fewer leader changes, an earlier end and smaller choices.
+"""Shrinking of a failing run: fewer faults, losses and leader changes, an earlier end and smaller choices.
 
 A *finding* is a failing run. Its *choices* are the positions, among the pending events, of the events that it handled.
 Position 0 is the event that is due first, so smaller choices give a more ordinary run.
@@ -39,6 +39,8 @@ def shrink(finding: Finding, until: float = math.inf) -> Finding:
         while before != shrinker.best:
             before = shrinker.best
             shrinker.drop_faults()
+            shrinker.drop_losses()
+            shrinker.drop_delays()
             shrinker.drop_leader_changes()
             shrinker.end_earlier()
             shrinker.drop_events()
@@ -61,6 +63,8 @@ def size(finding: Finding) -> tuple[int, ...]:
         len(finding.case.scenario.faults),
         len(finding.case.leaderships),
         finding.events,
+        len(finding.case.lost),
+        len(finding.case.delays),
         sum(choice > 0 for choice in finding.choices),
         len(finding.choices),
         sum(finding.choices),
@@ -158,6 +162,20 @@ class _Shrinker:
             self._try_candidate(
                 replace(self.best.case, scenario=replace(scenario, faults=fewer)), NamedEventChooser(names)
             )
+
+    def drop_losses(self) -> None:
+        """Try sending each lost message after all, keeping the order of the other events."""
+        for name in self.best.case.lost:
+            fewer = tuple(kept for kept in self.best.case.lost if kept != name)
+            self._try_candidate(replace(self.best.case, lost=fewer), NamedEventChooser(self._names()))
+
+    def drop_delays(self) -> None:
+        """Try making ever shorter ends of the recorded delays 1, keeping the order of the events."""
+        length = len(self.best.case.delays)
+        names = self._names() if length else []
+        while length and (delays := self.best.case.delays):
+            if not self._try_candidate(replace(self.best.case, delays=delays[:-length]), NamedEventChooser(names)):
+                length //= 2
 
     def drop_leader_changes(self) -> None:
         """Try removing each change of Omega's output, keeping the order of the other events."""

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from rayrdma.laboratory.faults.behaviour import Behaviour
+from rayrdma.laboratory.links import Links
 from rayrdma.laboratory.simulator.explore.draw import EXPLORED_FAULT_KINDS
 from rayrdma.model.errors import UsageError
 from rayrdma.model.protocol import Protocol
@@ -28,6 +29,7 @@ def explore(
     byzantine: Sequence[str | type[Behaviour]] = (),
     seed: int = 0,
     max_events: int | None = None,
+    links: Links | None = None,
     storage: Path | str | None = None,
 ) -> exploration.Exploration:
     """Simulate a protocol under one random schedule after another, until a check fails or the budget is spent.
@@ -43,6 +45,8 @@ def explore(
         byzantine: the behaviours of Byzantine processes, as classes or names. If empty, all built-in ones.
         seed: the seed of the first schedule.
         max_events: the number of events at which a run is cut short. If None, it grows with the system.
+        links: with any ``loss``, the search loses messages, and with ``ordered`` it keeps each pair's in order. It
+            chooses the delays itself.
         storage: the directory in which to create a run folder for a violation. If None, nothing is written.
     Raises:
         UsageError: an argument is invalid.
@@ -60,6 +64,7 @@ def explore(
         processes=processes,
         memories=memories,
         max_events=max_events,
+        links=links,
         faults=faults,
         byzantine=byzantine,
         seed=seed,

@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from rayrdma.laboratory.checks.ending import ends_with_clients
 from rayrdma.laboratory.checks.registry import demands_trace
 from rayrdma.laboratory.inputs.reference import check_protocol, refuse_misnamed_checks, resolve
 from rayrdma.laboratory.inputs.scenario import Scenario
@@ -105,7 +106,7 @@ def explore_all(
     protocol_class = resolve(protocol) if isinstance(protocol, str) else check_protocol(protocol)
     refuse_misnamed_checks(protocol_class)
     check_kinds(faults)
-    if issubclass(protocol_class, ReplicatedLog):
+    if issubclass(protocol_class, ReplicatedLog) or ends_with_clients(protocol_class):
         raise UsageError(
             f"{protocol_class.name} never ends, so it cannot be searched exhaustively; use another strategy"
         )

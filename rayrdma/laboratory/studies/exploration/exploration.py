@@ -22,6 +22,7 @@ from rayrdma.laboratory.faults.byzantine import check_behaviour_fits, resolve_be
 from rayrdma.laboratory.faults.plan import Byzantine
 from rayrdma.laboratory.inputs.reference import check_protocol, reference_to, refuse_misnamed_checks, resolve
 from rayrdma.laboratory.inputs.scenario import ENGINES, check_choice
+from rayrdma.laboratory.links import Links
 from rayrdma.laboratory.results.finding import record_finding
 from rayrdma.laboratory.results.repetition import check_repeatable
 from rayrdma.laboratory.results.result import DONE, EXIT_CODES, UNKNOWN, VIOLATED, Result, with_json_decisions
@@ -44,7 +45,7 @@ from rayrdma.laboratory.simulator.explore.workers import Workers
 from rayrdma.model.errors import NotWritten, UsageError
 from rayrdma.model.protocol import Protocol
 
-from .system import choose_shape
+from .system import choose_shape, explored_links
 
 if TYPE_CHECKING:
     from rayrdma.clusters.topology import Topology
@@ -62,10 +63,8 @@ class Wrong(msgspec.Struct, frozen=True):
 
     Attributes:
         what: the messages of the violated checks.
-        events: the number of events in the run. 0 if the violation occurs only under the original schedule's timing and
-            cannot be replayed.
-        result: the result of replaying the run. None if it cannot be replayed, or if the protocol broke the rules of
-            the model.
+        events: the number of events in the run.
+        result: the result of replaying the run. None if the protocol broke the rules of the model.
         play: the schedule as editable text for ``rayrdma play``, also saved in the run folder. None if that format
             cannot express it.
     """
@@ -166,6 +165,7 @@ def explore(
     processes: int | None = None,
     memories: int | None = None,
     max_events: int | None = None,
+    links: Links | None = None,
     strategy: str = "swarm",
     faults: Sequence[str] = EXPLORED_FAULT_KINDS,
     byzantine: Sequence[str | type[Behaviour]] = (),
@@ -196,7 +196,7 @@ def explore(
     if byzantine:
         faults = [*(kind for kind in faults if kind != BYZANTINE), _attacks(checked, byzantine, engine)]
     shape = choose_shape(checked, processes, memories, topology, max_events)
-    search = Search(checked, strategy, tuple(faults), seed, jobs, enough, shape)
+    search = Search(checked, strategy, tuple(faults), seed, jobs, enough, shape, explored_links(links))
     limits = Budget.parse(budget)
     check_repeatable(search.first_seed_lines, checked, seed, behaviours_of(checked, faults))
     first: dict[str, tuple[Finding, Wrong]] = {}  # the first failing run reported for each check
@@ -231,15 +231,18 @@ def explore(
         ended=tally.ended,
         seconds=seconds,
         violations=len(tally.findings),
-        skipped=[*sorted(tally.skipped.values()), *_unrequired_termination(checked, tally)],
+        skipped=[
+            *sorted(tally.skipped.values()),
+            *_unrequired_termination(checked, tally),
+            *_skipped_of_links(links, tally),
+        ],
         untested=[] if tally.findings else [*_too_few(limits, tally), *_untested(checked, faults, shape, tally)],
         goals={goal: tally.goals[goal] for goal in goals_of(checked)},
         hint=None if tally.findings else _hint(checked, strategy),
         found=[
             next((wrong for reported, wrong in first.values() if reported == shrunk), None) or Wrong.of(shrunk, storage)
             for shrunk in smaller
-        ]
-        or _unreplayable(tally),
+        ],
     )
 
 
@@ -288,6 +291,13 @@ def _unrequired_termination(protocol: type[Protocol], tally: Tally) -> list[str]
     return [f"termination, which Byzantine-tolerant consensus need not show; {blocked:,} schedules were blocked"]
 
 
+def _skipped_of_links(links: Links | None, tally: Tally) -> Iterator[str]:
+    if links is not None and links != Links(loss=links.loss, ordered=links.ordered):
+        yield "the links' latency, jitter, bandwidth and cpu, because a search chooses every delay itself"
+    if tally.stalled:
+        yield f"termination after a lost message; {tally.stalled:,} schedules lost one and did not finish"
+
+
 def _untested_termination(tally: Tally) -> list[str]:
     """Return why the search says nothing about termination, or an empty list."""
     remedy = "look for a livelock or a timer that repeats for ever, or raise --max-events"
@@ -315,6 +325,7 @@ def _hint(protocol: type[Protocol], strategy: str) -> str | None:
     if (
         strategy != "swarm"
         or protocol.propose.__module__.startswith("rayrdma.")
+        or protocol.clients
         or not changes_leaders_by_timeout(protocol)
     ):
         return None
@@ -352,17 +363,9 @@ def _first_per_check(tally: Tally, known: Container[str]) -> list[Finding]:
     """
     first: dict[str, Finding] = {}
     for _, finding in sorted(tally.findings.items()):
-        if finding is not None and finding.wrong[0].check not in known:
+        if finding.wrong[0].check not in known:
             first.setdefault(finding.wrong[0].check, finding)
     return list(first.values())
-
-
-def _unreplayable(tally: Tally) -> list[Wrong]:
-    """Report the first failing run that cannot be replayed from its recorded choices; empty if there is none."""
-    for seed, wrong in sorted(tally.untold.items()):
-        why = f"(seed {seed}, occurs only with that schedule's timing: no replay)"
-        return [Wrong([f"{violation} {why}" for violation in wrong], 0)]
-    return []
 
 
 def _workers(engine: str, jobs: int | None, address: str | None) -> AbstractContextManager[Workers | None]:

@@ -1,4 +1,4 @@
-"""Turns the size and the topology that a user has chosen into the system of a search."""
+"""Turns the size, the topology and the links that a user has chosen into the system of a search."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from rayrdma.laboratory.experiment import Experiment, RunConfig, ScalingConfig
+from rayrdma.laboratory.links import Links
 from rayrdma.laboratory.simulator.explore.draw import Shape, shapes_of
 from rayrdma.model.errors import UsageError
 from rayrdma.model.protocol import Protocol
@@ -15,6 +16,13 @@ if TYPE_CHECKING:
 
 MAX_EXPLORED_PARTIES = 32
 """The limit on processes and on memories. A search sorts the pending events before each one, so a run costs n⁴."""
+
+
+def explored_links(links: Links | None) -> Links | None:
+    """Return the settings of the links that matter to a search, or None if none does. A search tries any timing."""
+    if not isinstance(links, Links | None):
+        raise UsageError(f"links={links!r} is invalid; pass rayrdma.Links(loss=0.01, ordered=True)")
+    return Links(loss=links.loss, ordered=links.ordered) if links and (links.loss or links.ordered) else None
 
 
 def choose_shape(
