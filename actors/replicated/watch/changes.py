@@ -59,10 +59,10 @@ class Changes:
         """Watch a variable's value. Unless its record is new, a read or another thread may have changed it since."""
         self._named[id(contents.value), variable.lines] = contents, variable.place.label
         if contents not in self._labels:
-            self._labels[contents] = variable.place.label
             if not (is_new or contents.has_same_signs()):
                 contents.record()
                 is_new = True
+            self._labels[contents] = variable.place.label
         if contents in self._compared:
             return
         is_released = variable.to_release < contents.depth or contents.depth == math.inf
@@ -96,8 +96,9 @@ class Changes:
         """Note that a function starts which may change whatever it gets hold of."""
         self._may_store = True
         while self.released:
-            if (contents := self.released.pop()) not in self._compared:
+            if (contents := self.released[-1]) not in self._compared:
                 self._compare(contents, is_new=False)
+            self.released.pop()
 
     def expect_store_into(self, value: Any) -> None:
         """Note that a function starts which may change an argument."""
@@ -121,10 +122,10 @@ class Changes:
         ]
 
     def _compare(self, contents: Contents, is_new: bool) -> None:
-        self._compared.add(contents)
         # No code of this command can have changed its items yet, but it may have changed a sign.
         if not (is_new or contents.has_same_items()) and contents.has_same_signs():
             contents.record()
+        self._compared.add(contents)
 
     def add_context_variable(self, variable: ContextVar[Any], is_reset: bool) -> None:
         """Record a context variable that is about to be set or reset."""

@@ -55,8 +55,9 @@ class FrameWatch:
     def leave(self, frame: FrameType, result: Any) -> None:
         """Stop following a frame that returns."""
         self._stop_tracing(frame)
-        for handler in self.on_return.pop(frame):
+        for handler in self.on_return[frame]:
             handler(result)
+        del self.on_return[frame]
 
     def clear(self) -> None:
         """Stop following the frames whose return was missed, because the hook was replaced or interrupted."""

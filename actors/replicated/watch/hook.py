@@ -15,7 +15,7 @@ from functools import cached_property, partial
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from io import IOBase
 from math import inf
-from sys import _getframe, exception, modules
+from sys import _getframe, modules
 from types import CodeType, FrameType, FunctionType, MethodType, ModuleType
 from typing import Any, TypeVar
 from weakref import WeakSet, ref
@@ -56,6 +56,7 @@ from rayrdma.replication.state_machine.events import (
     run_with_hook,
 )
 from rayrdma.replication.state_machine.execution import Execution
+from rayrdma.replication.state_machine.headroom import with_headroom
 from rayrdma.replication.state_machine.interruption import find_interruption
 
 T = TypeVar("T")
@@ -73,7 +74,11 @@ _SETTERS = frozenset(
 _WITH_INPUTS: WeakSet[Any] = WeakSet()
 """The cached functions that hold one of the `INPUTS`. A replica that calls one for the first time gets another."""
 _REPLACED = "the profile hook, which finds changes outside self; use a sampling profiler, such as py-spy"
-_UNWATCHED = "what rayrdma can watch, by reaching the recursion limit or catching an interrupt; recurse less, or loop"
+_UNWATCHED = (
+    "what rayrdma can watch, by catching an interrupt or by a RecursionError on Python 3.11, so any later change "
+    "outside self remains on the leader; let interrupts pass, and recurse less or use a newer Python"
+)
+_TOO_DEEP = "or may change a value outside self whose inspection raises RecursionError; keep the value in self"
 _CHANGING_METHOD = re.compile(
     r"(add|append|clear|delete|extend|feed|fit|insert|partial_fit|pop|push|put|remove|reset|set|step|update)([A-Z_].*)?"
 )
@@ -148,9 +153,7 @@ class ProfileHook(Hook):
 
     def on_lost(self) -> None:
         self._flag("loses the profile hook, so that nothing shows what else it does")
-        # An interrupted call is not logged anyway, and its caller must get the error for that.
-        if (error := exception()) is None or not find_interruption(error):
-            self._change = self._change or _UNWATCHED
+        self._change = self._change or _UNWATCHED
 
     def _add_class(self, cls: type) -> _Verdicts:
         if len(self._by_class) >= MAX_CLASSES:
@@ -203,16 +206,33 @@ class ProfileHook(Hook):
                 self._inspect(self._judge_builtin, event_frame(), function)
 
     def _inspect(self, handler: Callable[..., object], *args: Any) -> None:
+        """Call a handler. One that overflows the stack is called again, so it must mark its work as done last."""
         try:
             handler(*args)
+        except RecursionError:
+            with_headroom(self._inspect_again, handler, args)
         except Exception as error:  # as from a lazy proxy in a global; the method must not get this error
-            if find_interruption(error):  # a signal handler has run inside the hook
-                raise
-            if isinstance(error, RecursionError):  # the variables of the function that starts may be unrecorded
-                self._change = self._change or _UNWATCHED
-            self._flag(f"uses a value that cannot be inspected ({type(error).__name__})")
+            self._on_uninspectable(error)
+
+    def _inspect_again(self, handler: Callable[..., object], args: tuple[Any, ...]) -> None:
+        try:
+            handler(*args)
+        except RecursionError:  # the variables of the function that starts may be unrecorded
+            self._change = self._change or _TOO_DEEP
+        except Exception as error:
+            self._on_uninspectable(error)
+
+    def _on_uninspectable(self, error: Exception) -> None:
+        if find_interruption(error):  # a signal handler has run inside the hook
+            raise error
+        self._flag(f"uses a value that cannot be inspected ({type(error).__name__})")
 
     def _learn_function(self, frame: FrameType) -> None:
+        # The analysis is cached, and parts of it ignore errors, so an overflow would leave a wrong verdict.
+        if (handler := with_headroom(self._analyze_function, frame)) is not None:
+            handler(frame)
+
+    def _analyze_function(self, frame: FrameType) -> Callable[[FrameType], object] | None:
         verdicts, code = self._verdicts, frame.f_code
         if len(verdicts.code) >= MAX_FUNCTIONS:
             self._by_class.pop(verdicts.cls, None)
@@ -226,7 +246,7 @@ class ProfileHook(Hook):
             verdicts.quiet_code.add(id(code))
         else:
             verdicts.handlers[id(code)] = handler
-            handler(frame)
+        return handler
 
     def _handler_for(self, code: CodeType, namespace: dict[str, Any]) -> Callable[[FrameType], object] | None:
         module, known = namespace.get("__name__", ""), self._verdicts.known
@@ -426,9 +446,9 @@ class ProfileHook(Hook):
         def add(*_: Any) -> None:
             for index, place in [*waiting.items()]:
                 if type(value := place.read()) not in ATOMS and value is not MISSING:
-                    del waiting[index]
                     contents = Contents(value, place.origin, self._verdicts.known)
                     self._record().add_contents(contents, Variable(place, True, to_store=0), is_new=True)
+                    del waiting[index]
 
         def on_line(frame: FrameType) -> bool:
             if is_past := frame.f_lasti >= end:
@@ -494,8 +514,11 @@ class ProfileHook(Hook):
         """Look at a function again if a module that it imports has been loaded, whose variables it may name."""
         for entry in [*self._importing]:
             if entry in self._importing and any(map(modules.__contains__, entry[0].missing_modules)):
-                self._importing.remove(entry)
-                self._learn_function(entry[1])
+                with_headroom(self._learn_again, entry)
+
+    def _learn_again(self, entry: tuple[Names, FrameType]) -> None:
+        self._importing.remove(entry)
+        self._learn_function(entry[1])
 
     def excuse(self, function: Callable[[], T]) -> T:
         """Call a blocking step, which may change the variables that the method names."""
@@ -521,6 +544,11 @@ class ProfileHook(Hook):
 
     def undo_changes(self) -> str:
         """End a command. Undo what it has changed outside the instance, and return the first change with its remedy."""
+        if self.has_overflowed:
+            self.has_overflowed = False
+            if not (change := self.undo_changes()):  # the refusal of a flagged call would warn of its I/O
+                self._flag("reaches the recursion limit, which a replay would reach at another depth")
+            return change
         while self._leftovers:
             change = self._leftovers.popitem()[0].end()
             self._change = self._change or change

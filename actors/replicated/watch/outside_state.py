@@ -44,6 +44,7 @@ from rayrdma.actors.replicated.watch.known import OUTPUT_PACKAGES, Known, Origin
 from rayrdma.actors.replicated.watch.summaries import containers_in, inherits, is_tensor, summarizer
 from rayrdma.model.containers import Containers, items_of
 from rayrdma.model.memos import slots_of
+from rayrdma.replication.state_machine.headroom import with_headroom
 
 MISSING = object()
 ATOMS = frozenset((type(None), bool, int, float, complex, str, bytes))
@@ -238,6 +239,9 @@ class Contents:
 
     def record(self) -> None:
         """Record the value as it is now."""
+        with_headroom(self._record)  # half a record would pass for a whole one
+
+    def _record(self) -> None:
         self.unseen, self.has_iterator, self.size, self.depth = "", False, 0, 0.0
         self.users, self.libraries = _Parts(), _Parts()
         self.opaque: list[Any] = []
@@ -260,12 +264,16 @@ class Contents:
             return
         _, misses, max_size, size = self.value.cache_info()
         if returned is not None:
-            self._add_all(returned)
+            self._add_results(returned)
         elif not 0 <= misses - self._first_misses <= 2 * size + MAX_ALWAYS_COMPARED:  # it has dropped many results
             self.record()
         elif misses != self._misses:
-            self._add_all(_cached_results(self.value, misses - self._misses if max_size is None else size))
+            self._add_results(_cached_results(self.value, misses - self._misses if max_size is None else size))
             self._misses = misses
+
+    def _add_results(self, results: list[Any]) -> None:
+        if not ATOMS.issuperset(map(type, results)):
+            with_headroom(self._add_all, results)
 
     def has_same_signs(self) -> bool:
         """Return whether nothing has changed that code without a store could change. This is quick at any size."""

@@ -41,6 +41,7 @@ from rayrdma.replication.serde.plain_data import is_of_library
 from rayrdma.replication.serde.records import pickles_itself
 from rayrdma.replication.state_machine.context import current_context
 from rayrdma.replication.state_machine.events import (
+    IS_LOST_IN_OVERFLOW,
     Hook,
     end_lines,
     event_frame,
@@ -48,6 +49,7 @@ from rayrdma.replication.state_machine.events import (
     report_returns,
     run_with_hook,
 )
+from rayrdma.replication.state_machine.headroom import has_headroom
 
 Path: TypeAlias = tuple[str, ...]
 """How code has got a value: a variable's name or `_GLOBAL`, followed by attributes, `_ITEM`s and `_RESULT`s."""
@@ -57,6 +59,7 @@ _Line: TypeAlias = tuple[_Function, int]
 _Site: TypeAlias = tuple[frozenset[tuple[_Function, int]], int]
 """The instructions that have led from the method to a miss, and the number of references to the table."""
 _MAX_SITE_REFERENCES = 10
+_FRAMES_PER_PROBE = 16
 _function_of: Callable[[CodeType], _Function] = attrgetter("co_qualname", "co_firstlineno")
 _ITEM, _RESULT, _GLOBAL = "[]", "()", "<global>"
 _CONTAINERS = MutableMapping, MutableSequence, MutableSet
@@ -171,7 +174,7 @@ class WritingLines:
             if line in caching:
                 storing = frame
 
-        return _with_tracer(on_call, read)
+        return _with_tracer(_ShallowTracer(on_call, self._stop) if IS_LOST_IN_OVERFLOW else _Tracer(on_call), read)
 
     def _changed_at(self, line: _Line, frame: FrameType, instance: Any) -> list[Any]:
         return [part for write in self._lines[line] for part in _changed_by(write, frame.f_locals, instance)]
@@ -187,7 +190,7 @@ class WritingLines:
                 targets.setdefault(line, {}).update((id(part), part) for part in parts)
             return on_event if _function_of(frame.f_code) in functions else None
 
-        read = partial(_with_tracer, on_event, checked) if gettrace() is None else checked
+        read = partial(_with_tracer, _Tracer(on_event), checked) if gettrace() is None else checked
         result = read_with_listener(read, lambda frame, _, count: misses.append(self._site_of(frame, count)))
         if "is read-only but changes" not in error_in(result):
             self._trusted_misses.update(filter(None, misses))
@@ -231,9 +234,32 @@ class _Tracer(Hook):
             tracer(frame, "return", result)
 
 
-def _with_tracer(tracer: Callable[[FrameType, str, Any], Any], read: Callable[[], bytes]) -> bytes:
+class _ShallowTracer(_Tracer):
+    """Also stops a read that nears the recursion limit, because it would continue without a tracer from there."""
+
+    def __init__(self, on_call: Callable[[FrameType, str, Any], Any], stop: Callable[[], None]) -> None:
+        super().__init__(on_call)
+        self._stop, self._depth = stop, 1
+
+    # These repeat the lines of their base class, because `event_frame` counts the frames above it.
+
+    def on_start(self, code: CodeType) -> None:
+        self._depth += 1
+        if not self._depth % _FRAMES_PER_PROBE and not has_headroom():
+            self._stop()
+        if (tracer := self._on_call(frame := event_frame(), "call", None)) is not None:
+            self._by_frame[frame] = tracer
+            report_lines(frame)
+
+    def on_return(self, result: Any) -> None:
+        self._depth -= 1
+        if (tracer := self._by_frame.pop(frame := event_frame(), None)) is not None:
+            tracer(frame, "return", result)
+
+
+def _with_tracer(tracer: _Tracer, read: Callable[[], bytes]) -> bytes:
     try:
-        return cast(bytes, run_with_hook(_Tracer(tracer), read, (), {}))
+        return cast(bytes, run_with_hook(tracer, read, (), {}))
     finally:
         end_lines()
 

@@ -31,7 +31,14 @@ event_frame: Callable[[], FrameType] = partial(_getframe, 2)
 
 
 class Hook:
-    """What receives the events. A hook that raises is removed."""
+    """What receives the events. A hook that raises is removed, unless it sets `has_overflowed`.
+
+    Attributes:
+        has_overflowed: is set if the stack had no room for the hook, from Python 3.12 on. The code then gets the
+            RecursionError instead of the start, line or call that the event announces, so the hook misses nothing.
+    """
+
+    has_overflowed = False
 
     def on_start(self, code: CodeType) -> None:
         """Handle the start of a Python function, or its resumption. rayrdma's own functions may be left out."""
@@ -85,6 +92,8 @@ def _run(hook: Hook, function: Callable[..., Any], args: Any, kwargs: Any) -> An
 
 HOOKED_CALLER = _run.__code__
 """The code of the frame that lies directly below a function that runs under a hook."""
+IS_LOST_IN_OVERFLOW = sys.version_info < (3, 12)
+"""Whether Python removes a hook for which the stack has no room."""
 
 if sys.version_info < (3, 12):
     from sys import getprofile, gettrace, setprofile, settrace
@@ -272,6 +281,10 @@ else:
                     return None
                 _tool.add_events(code, _EVENTS.CALL)
             hook.on_start(code)
+        except RecursionError:
+            if hook is not None:
+                hook.has_overflowed = True
+            raise
         except BaseException:
             _thread.hook = None
             _frame = _getframe(1)
@@ -284,6 +297,9 @@ else:
         elif destination < position:  # a loop within one line has only its jumps, which count as lines if they go back
             try:
                 hook.on_line()
+            except RecursionError:
+                hook.has_overflowed = True
+                raise
             except BaseException:
                 _thread.hook = None
                 _frame = _getframe(1)
@@ -295,6 +311,9 @@ else:
             return
         try:
             hook.on_return(result if has_result else None)
+        except RecursionError:
+            hook.has_overflowed = True
+            raise
         except BaseException:
             _thread.hook = None
             _frame = _getframe(1)
@@ -318,6 +337,9 @@ else:
             return
         try:
             hook.on_builtin(called)
+        except RecursionError:
+            hook.has_overflowed = True
+            raise
         except BaseException:
             _thread.hook = None
             _frame = _getframe(1)

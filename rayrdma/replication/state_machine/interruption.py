@@ -30,6 +30,8 @@ def find_interruption(error: BaseException) -> BaseException | None:
 
 def _is_from_signal_handler(error: BaseException) -> bool:
     """Recognize a handler in the traceback by its argument, which is the frame that it has interrupted."""
+    if isinstance(error, RecursionError):  # a profile function has that argument too, and overflows before the method
+        return False
     for (interrupted, _), (frame, _) in pairwise(walk_tb(error.__traceback__)):
         for value in frame.f_locals.values():
             if any(each is interrupted for each in (value[-1:] if type(value) is tuple else (value,))):  # or *args

@@ -2,6 +2,7 @@
 
 import asyncio
 import bdb
+import copy
 import cProfile
 import ctypes
 import os
@@ -17,12 +18,16 @@ import pytest
 import rayrdma
 from rayrdma.actors.replicated.watch.hook import ProfileHook
 from rayrdma.replication.serde.collector import without_collections
-from rayrdma.replication.state_machine.events import HOOK_REPLACERS, get_hook
+from rayrdma.replication.state_machine.events import HOOK_REPLACERS, IS_LOST_IN_OVERFLOW, get_hook
 from rayrdma.replication.state_machine.execution import Execution
 from rayrdma.testing import SimulatedCluster
 
 LIBC = ctypes.CDLL(None)
 seen, chain = [], []
+
+
+def depth_of(count):
+    return depth_of(count - 1) + 1 if count else 0
 
 
 class Debugger(bdb.Bdb):
@@ -111,6 +116,36 @@ class Worker:
             self.descend(-1, "")
         return self.act(how)
 
+    def converting(self, how):
+        try:
+            copy.deepcopy(reduce(lambda rest, _: [rest], range(3000), []))
+        except RecursionError:
+            self.act(how)
+            raise ValueError("too deep") from None
+
+    def unwinding(self, how):
+        try:
+            self.unwinding(how)
+        except RecursionError:
+            self.act(how)
+
+    def count_depth(self):
+        self.calls.append(0)
+        self.count_depth()
+
+    def remove_hook(self, how):
+        with suppress(KeyboardInterrupt), patch.object(ProfileHook, "on_builtin", side_effect=KeyboardInterrupt):
+            abs(0)
+        self.act(how)
+        raise SystemExit
+
+    @rayrdma.read
+    def read_depth(self, depth):
+        try:
+            return depth_of(depth)
+        except RecursionError:
+            self.calls.append(depth)
+
     def descend(self, depth, how):
         return self.descend(depth - 1, how) if depth else self.act(how)
 
@@ -193,7 +228,59 @@ def test_no_depth_of_the_stack_hides_a_change():
         with patch.object(sys.modules[__name__], "seen", []):
             with suppress(RecursionError):
                 watch.run(Worker, Worker().descend, (depth, "keep"), {})
-            assert watch.undo_changes() or not seen, depth
+            change = watch.undo_changes()
+            assert change if IS_LOST_IN_OVERFLOW and seen else not seen, depth
+            assert IS_LOST_IN_OVERFLOW or not change or "the global seen" in change, depth
+
+
+@pytest.mark.versions
+@pytest.mark.parametrize("method", ["overflowing", "converting", "unwinding"])
+def test_a_method_is_still_watched_after_a_recursion_error(method):
+    for how in "", "keep", "keep":
+        watch = ProfileHook(execution := Execution())
+        with patch.object(sys.modules[__name__], "seen", []):
+            with suppress(ValueError):
+                watch.run(Worker, getattr(Worker(), method), (how,), {})
+            change = watch.undo_changes()
+            if IS_LOST_IN_OVERFLOW:
+                assert "RecursionError on Python 3.11, so any later change outside self remains" in change
+            elif how:
+                assert (change.partition(",")[0], seen) == ("the global seen", [])
+            else:
+                assert (change, execution.effect.partition(",")[0]) == ("", "reaches the recursion limit")
+
+
+@pytest.mark.versions
+def test_a_call_that_catches_an_interrupt_is_refused_whatever_it_raises():
+    watch = ProfileHook(Execution())
+    with pytest.raises(SystemExit):
+        watch.run(Worker, Worker().remove_hook, ("",), {})
+    assert "catching an interrupt" in watch.undo_changes()
+
+
+@pytest.mark.world
+@pytest.mark.versions
+def test_a_runaway_recursion_raises_its_error_and_leaves_one_state():
+    limit = sys.getrecursionlimit()
+    with SimulatedCluster() as cluster:
+        actor = rayrdma.replicated(Worker).remote()
+        with pytest.raises(rayrdma.UsageError if IS_LOST_IN_OVERFLOW else RecursionError):
+            actor.count_depth()
+        count = actor.act("")
+        assert count == 1 if IS_LOST_IN_OVERFLOW else count > limit / 2
+        cluster.kill_leader(actor)
+        assert (actor.act(""), sys.getrecursionlimit()) == (count + 1, limit)
+
+
+@pytest.mark.world
+@pytest.mark.versions
+def test_a_read_cannot_change_the_state_after_a_recursion_error():
+    with SimulatedCluster():
+        actor = rayrdma.replicated(Worker).remote()
+        assert [actor.read_depth(50) for _ in range(4)] == [50] * 4  # so that the next read is not due
+        with pytest.raises(rayrdma.UsageError, match=r"read-only but changes Worker\.calls"):
+            actor.read_depth(-1)
+        assert actor.act("") == 1
 
 
 def test_a_deeply_nested_global_can_be_read(monkeypatch):

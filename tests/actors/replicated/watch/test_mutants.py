@@ -28,9 +28,9 @@ from tests.simulation.mutants.mutant import Mutant
 from tests.simulation.test_execution_rules import install
 
 _cached_queue = queue.Queue()
-UNNEEDED = "own_work" if hook.HOOK_REPLACERS else "replaced_hook"
-"""The rule that only the other source of events needs."""
-PATCHES = [patch for patch in read_patches(Path(__file__).with_name("mutants.diff")) if patch.told_by != UNNEEDED]
+UNNEEDED = ("own_work", "overflow") if hook.HOOK_REPLACERS else ("replaced_hook", "deep_read")
+"""The rules that only the other source of events needs."""
+PATCHES = [patch for patch in read_patches(Path(__file__).with_name("mutants.diff")) if patch.told_by not in UNNEEDED]
 flags_each_call = test_process_values.test_a_value_of_the_process_flags_each_call_that_may_keep_it
 
 
@@ -47,8 +47,10 @@ def with_monkeypatch(test, *args):
 
 undoes_stock = test_holdings.test_so_is_one_of_a_class_attribute_or_a_default
 SCENARIOS = {
-    "replaced_hook": lambda: test_bad_input.verdict("replacing", "") == "refused" or pytest.fail("it was accepted"),
-    "lost_hook": lambda: test_bad_input.verdict("overflowing", "") == "refused" or pytest.fail("it was accepted"),
+    "replaced_hook": lambda: test_bad_input.verdict("replacing_for_a_while", "") == "refused" or pytest.fail(),
+    "lost_hook": test_bad_input.test_a_call_that_catches_an_interrupt_is_refused_whatever_it_raises,
+    "overflow": partial(test_bad_input.test_a_method_is_still_watched_after_a_recursion_error, "converting"),
+    "deep_read": test_bad_input.test_a_read_cannot_change_the_state_after_a_recursion_error,
     "deep_stack": test_bad_input.test_no_depth_of_the_stack_hides_a_change,
     "inside_a_hook": test_guard.test_a_copy_that_is_discarded_inside_a_hook_has_no_effect,
     "own_work": test_bad_input.test_what_rayrdma_calls_for_its_own_work_is_not_watched,
@@ -102,4 +104,4 @@ def test_a_mutant_is_caught(patch, monkeypatch):
     monkeypatch.setattr(hook, "find_interruption", (errors := []).append)
     with installed(), pytest.raises((AssertionError, pytest.fail.Exception)):
         SCENARIOS.get(patch.told_by, refuse)()
-    assert not errors or patch.told_by == "deep_stack"
+    assert not errors
