@@ -56,13 +56,13 @@ def resolve(reference: str) -> type[Protocol]:
     if found is None:
         own = [name for name, value in vars(load_file(Path(path))).items() if _is_protocol(value)]
         raise UsageError(f"there is no class {name!r} in {path}; its protocols are: {', '.join(own) or 'none'}")
-    return _with_parameters(check_protocol(found), tuple(parameters))
+    return with_parameters(check_protocol(found), tuple(parameters))
 
 
 @cache
-def _with_parameters(protocol: type[Protocol], parameters: Sequence[str]) -> type[Protocol]:
+def with_parameters(protocol: type[Protocol], parameters: Sequence[str]) -> type[Protocol]:
     """Return a subclass of ``protocol`` with overridden class attributes. Each parameter has the form ``f=2``."""
-    known = {name: value for name, value in inspect.getmembers_static(protocol) if _is_parameter(name, value)}
+    known = parameters_of(protocol)
     values = {}
     for parameter in parameters:
         name, _, text = parameter.partition("=")
@@ -70,17 +70,26 @@ def _with_parameters(protocol: type[Protocol], parameters: Sequence[str]) -> typ
             raise UsageError(
                 f"{protocol.name} has no parameter {name!r}; its parameters are: {', '.join(known) or 'none'}"
             )
-        default = known[name]
-        try:
-            values[name] = text if isinstance(default, str) else msgspec.json.decode(text, type=type(default))
-        except ValueError as error:
-            example = "true or false" if isinstance(default, bool) else msgspec.json.encode(default).decode()
-            raise UsageError(f"{parameter!r} has an invalid value; use the form {name}={example}") from error
+        values[name] = parse_parameter(name, text, known[name])
     if not values:
         return protocol
     suffix = "".join(f",{parameter}" for parameter in parameters)
     named = {"name": protocol.name + suffix, "__module__": protocol.__module__}
     return cast("type[Protocol]", _WithParameters(protocol.__qualname__ + suffix, (protocol,), values | named))
+
+
+def parameters_of(protocol: type[Protocol]) -> dict[str, object]:
+    """Return the class attributes that a reference can override, with their values."""
+    return {name: value for name, value in inspect.getmembers_static(protocol) if _is_parameter(name, value)}
+
+
+def parse_parameter(name: str, text: str, default: object) -> object:
+    """Return the value of a parameter, which has the type of its default, or raise UsageError."""
+    try:
+        return text if isinstance(default, str) else msgspec.json.decode(text, type=type(default))
+    except ValueError as error:
+        example = "true or false" if isinstance(default, bool) else msgspec.json.encode(default).decode()
+        raise UsageError(f"{f'{name}={text}'!r} has an invalid value; use the form {name}={example}") from error
 
 
 class _WithParameters(ABCMeta):
