@@ -5,7 +5,7 @@ from __future__ import annotations
 import importlib
 import warnings
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from numbers import Real
@@ -16,28 +16,21 @@ import msgspec
 
 from rayrdma.clusters.isolation import TimedOut, WorkerCrashed, call_isolated, end_idle_workers
 from rayrdma.laboratory.inputs.scenario import check_choice
+from rayrdma.laboratory.links import Links
 from rayrdma.laboratory.results.quantities import format_count
 from rayrdma.laboratory.results.result import DONE, UNKNOWN, VIOLATED, exit_code_of
 from rayrdma.model.errors import EnvironmentProblem, ProtocolError, UsageError, require_integer
 from rayrdma.model.protocol import Protocol
 
 from .curves import group, series_of
-from .grid import (
-    DEFAULT_TIMEOUTS_S,
-    ENGINES,
-    LIVE,
-    MAX_POINTS,
-    BoundKey,
-    Grid,
-    Job,
-    Settings,
-    SweptProtocol,
-    is_in_job_directory,
-)
+from .faults import Faults
+from .grid import MAX_POINTS, BoundKey, Grid, Job
 from .measure import Measured, check_live, failure_row, find_used_files, measure, measure_live, prove_bound
 from .pools import CallersThread, Countdown, Pool, Progress, local_pool, run_all, widest_pool
-from .rows import ERROR, INVALID, LOST, NO_GRAPH, PROBLEMS, TIMEOUT, Point, Row, describe_series
+from .rows import ERROR, INVALID, LOST, NO_GRAPH, PROBLEMS, TIMEOUT, Point, Row, describe_series, split_values
 from .saved import RESULTS, SavedRows
+from .settings import DEFAULT_TIMEOUTS_S, ENGINES, LIVE, Settings, read_duration, read_links
+from .swept_protocol import SweptProtocol, is_in_job_directory
 from .table import locked_folder
 from .topologies import list_families
 
@@ -60,7 +53,8 @@ class SweepResult(msgspec.Struct, frozen=True):
         verdicts: the number of rows with each verdict.
         problems: for each verdict other than ``decided``, ``done`` and ``blocked``, a description of its first row.
         replay: the replay file of the first simulated violation, or None.
-        untested: one line for each fraction that crashes nobody, and for each series that has only invalid points.
+        untested: one line for each fraction that crashes nobody, for each fault that never struck in some run, and for
+            each series or value of an axis that has only invalid points.
     """
 
     table: str
@@ -88,18 +82,25 @@ class SweepResult(msgspec.Struct, frozen=True):
 class Sweep:
     """One run for each combination of a protocol, a topology, a size, a fraction that crashes and a seed.
 
+    ``vary`` adds further axes. Each axis and each of the protocols' metrics is a column of the table, and has figures.
+
     Args:
         protocols: built-in names, references such as ``mine.py:Mine,f=2``, or `Protocol` subclasses.
         topologies: built-in names or graph files, for the protocols that run on a graph. If empty, ``complete``.
         processes: the sizes. A graph that has a size of its own runs only at that size.
         fractions: the fractions of the processes that crash before the start.
         seeds: the number of runs for each combination. They have the seeds 0, 1 and so on.
+        vary: the values of each further axis, such as ``{"k": [1, 2, 3], "loss": [0, 0.01]}``. An axis is a parameter
+            of the protocols, a setting of `Links`, or ``duration``. The figures are drawn against the first.
         degrees: the degrees of ``random-regular``, each of which is a topology of its own.
         offsets, sizes, columns: as in `make_topology`. A torus without ``sizes`` is as square as its size allows.
-        crash: which processes crash: ``random``, or the ``worst`` set that a search finds on the graph.
+        crash: which processes crash: ``random``, or the ``worst`` set that a search finds on the graph. It may
+            also list other crashes, as in ``rayrdma run``: ``"p0@1s-2s:down"``.
+        pause, partition, byzantine: further faults of every run, as the text that ``rayrdma run`` takes.
         engine: ``sim``, ``ray`` for live runs, or ``array`` for the engine of ``rayrdma scale``.
-        schedule, transport, max_events: as in `RunConfig`.
+        schedule, transport, max_events, duration, links: as in `RunConfig`.
         memories: the number of memories, for the protocols without a graph.
+        machines: the number of nodes, as in `ScalingConfig`.
         timeout: the seconds that one point may take. If None, 60 on Ray, and otherwise 600.
         address: the address of a Ray cluster. If None, use the connected one or ``RAY_ADDRESS``, or else this host.
         jobs: how many points run at a time, unless they are live. If None, one per core of the host or cluster.
@@ -116,16 +117,23 @@ class Sweep:
         processes: Iterable[int] = (),
         fractions: Iterable[float] = (0.0,),
         seeds: int = 1,
+        vary: Mapping[str, Iterable[float | str | Path]] | None = None,
         degrees: Iterable[int] = (),
         offsets: Sequence[int] | None = None,
         sizes: Sequence[int] | None = None,
         columns: Sequence[str] | None = None,
         crash: str = "random",
+        pause: str = "",
+        partition: str = "",
+        byzantine: str = "",
+        duration: float | str | None = None,
+        links: Links | str | None = None,
         engine: str = "sim",
         schedule: str = "constant",
         transport: str = "auto",
         max_events: int | None = None,
         memories: int | None = None,
+        machines: int | None = None,
         timeout: float | None = None,
         address: str | None = None,
         jobs: int | None = None,
@@ -136,8 +144,16 @@ class Sweep:
             timeout = DEFAULT_TIMEOUTS_S[engine]
         elif isinstance(timeout, Real):
             timeout = float(timeout)
-        settings = Settings(engine, crash, schedule, memories, transport, timeout, max_events)
-        swept = [SweptProtocol.of(protocol, engine) for protocol in _as_list("protocols", protocols)]
+        settings = Settings(
+            *(engine, Faults(crash, pause, partition, byzantine), schedule, memories, transport, timeout, max_events),
+            machines=machines,
+            duration=None if duration is None else read_duration(duration),
+            links=None if links is None else read_links(links),
+        )
+        if not isinstance(vary, Mapping | None):
+            raise UsageError(f"vary={vary!r} is invalid; pass a dict, as in vary={{'k': [1, 2, 3]}}")
+        varied = {name: _as_list(f"vary[{name!r}]", values) for name, values in (vary or {}).items()}
+        swept = [SweptProtocol.of(protocol, engine, byzantine) for protocol in _as_list("protocols", protocols)]
         names = [_as_name(topology) for topology in _as_list("topologies", topologies)]
         degrees = [require_integer(degree, "a degree", 0) for degree in _as_list("degrees", degrees)]
         if names and swept and not any(protocol.needs_graph for protocol in swept):
@@ -146,7 +162,7 @@ class Sweep:
             raise UsageError("on a graph, each process has one memory; omit the number of memories")
         families = list_families(names or ["complete"], degrees, offsets, sizes, columns)
         axes = _as_list("processes", processes), _as_list("fractions", fractions)
-        self._grid = Grid(swept, families, *axes, seeds, settings)
+        self._grid = Grid(swept, families, *axes, seeds, settings, varied)
         self._address = address
         self._jobs = None if jobs is None else require_integer(jobs, "the number of jobs", 1)
 
@@ -232,13 +248,13 @@ class Sweep:
         countdown = Countdown(progress, "running points", len(saved.rows), grid.size)
         for point, result in run_all(pool, pending, lambda point: partial(run, grid.job(point)), grid.settings.timeout):
             try:
-                row, replay, files = result()
+                row, replay, files, sketches = result()
             except Exception as error:
-                row, replay, files = Measured(failure_row(grid.job(point), error, has_started=True))
+                row, replay, files, sketches = Measured(failure_row(grid.job(point), error, has_started=True))
             if point.topology != NO_GRAPH:
                 row = msgspec.structs.replace(row, tolerated=bounds[grid.bound_key(point)])
             saved.add_files(point.protocol, files or {})
-            saved.add(row, replay)
+            saved.add(row, replay, sketches)
             countdown.advance()
 
     def _report(self, folder: Path, saved: SavedRows, new_runs: int, progress: Progress | None) -> SweepResult:
@@ -247,7 +263,7 @@ class Sweep:
         rows = saved.sort()
         if progress is not None:
             progress("drawing the figures", 0, 1)
-        page, figures = write_report(folder, rows)
+        page, figures = write_report(folder, rows, self._grid, saved.sketches_of)
         verdicts = Counter(row.verdict for row in rows)
         first = {row.verdict: row for row in reversed(rows)}
         problems = {
@@ -268,6 +284,12 @@ def _untested(rows: Sequence[Row]) -> Iterator[str]:
     for series, own in group(rows, series_of).items():
         if all(row.verdict == INVALID for row in own):
             yield f"{describe_series(*series)} has no valid point"
+    if valid := {pair for row in rows if row.verdict != INVALID for pair in split_values(row.vary).items()}:
+        for name, value in dict.fromkeys(pair for row in rows for pair in split_values(row.vary).items()):
+            if (name, value) not in valid:
+                yield f"{name} = {value} has no valid point"
+    for faults, own in group((row for row in rows if row.never_struck), lambda row: row.never_struck).items():
+        yield f"{faults} never struck in {format_count(len(own), 'run')}"
 
 
 def _measure_live(job: Job) -> Measured:

@@ -3,10 +3,19 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from matplotlib.axes import Axes
-from matplotlib.ticker import EngFormatter, FixedLocator, FuncFormatter, LogLocator, MaxNLocator, PercentFormatter
+from matplotlib.axis import Axis
+from matplotlib.ticker import (
+    EngFormatter,
+    FixedLocator,
+    FuncFormatter,
+    LogLocator,
+    MaxNLocator,
+    NullLocator,
+    PercentFormatter,
+)
 
 from rayrdma.laboratory.results.plots import RULE
 
@@ -70,3 +79,56 @@ def scale_values(axes: Axes, values: Sequence[float], unit: str) -> None:
     for shared in axes.get_shared_y_axes().get_siblings(axes):
         shared.minorticks_off()
         shared.grid(axis="y", color=RULE)
+
+
+def scale_positions(axes: Axes, positions: Sequence[float]) -> None:
+    """Make the x axis span the values of an axis of the sweep, which are in ascending order."""
+    first, last = positions[0], positions[-1]
+    # Values that double are drawn evenly, and so are 1, 2, 3, ... 10.
+    is_log = 0 < MIN_LOG_RATIO * first <= last and positions[len(positions) // 2] < (first + last) / 3
+    is_log |= 0 < MIN_LOG_RATIO**2 * first <= last
+    place = math.log if is_log else float
+    span = (place(last) - place(first)) or 1
+    ticks = [first]
+    for position in positions:
+        if place(position) - place(ticks[-1]) > span / 8.5:  # closer labels would overlap
+            ticks.append(position)
+    limits = place(first) - span / 16, place(last) + span / 16
+    axes.set_xscale("log" if is_log else "linear")
+    axes.set_xlim(*(map(math.exp, limits) if is_log else limits))
+    axes.xaxis.set_major_locator(FixedLocator(ticks))
+    axes.xaxis.set_major_formatter(FuncFormatter(lambda value, _: format_tick(value)))
+    axes.minorticks_off()
+
+
+def scale_names(axes: Axes, names: Sequence[str]) -> None:
+    """Give the x axis one place for each name, at 0, 1 and so on."""
+    is_crowded = len(names) * max(map(len, names)) > 40
+    axes.set_xticks(range(len(names)), names, rotation=30 * is_crowded, ha="right" if is_crowded else "center")
+    axes.set_xlim(-0.5, len(names) - 0.5)
+
+
+def scale_measured(axis: Axis, values: Iterable[float], log_ratio: float = MIN_LOG_RATIO) -> None:
+    """Make the x or y axis span any finite numbers. It includes 0, unless they are positive and span ``log_ratio``."""
+    shown = [value for value in values if math.isfinite(value)] or [1]
+    low, high = min(shown), max(shown)
+    name = "x" if axis is axis.axes.xaxis else "y"
+    if 0 < log_ratio * low <= high:
+        margin = (high / low) ** 0.06
+        axis.axes.set(**{f"{name}scale": "log", f"{name}lim": (low / margin, high * margin)})
+        axis.set_major_locator(LogLocator(subs=(1, 2, 5) if high < 300 * low else (1,), numticks=8))
+    else:
+        low, high = min(low, 0), max(high, 0)
+        margin = 0.06 * (high - low) or 1
+        axis.axes.set(**{f"{name}lim": (low - margin if low else -margin / 3, high + margin)})
+        axis.set_major_locator(MaxNLocator(6, steps=[1, 2, 5, 10]))
+    axis.set_major_formatter(FuncFormatter(lambda value, _: format_tick(value)))
+    axis.set_minor_locator(NullLocator())
+
+
+def format_tick(value: float) -> str:
+    """Format a number briefly, as in 0.05, 2,500, 40k or 1.5M."""
+    for factor, start, suffix in (1e9, 1e9, "G"), (1e6, 1e6, "M"), (1e3, 1e4, "k"):
+        if start <= abs(value) < 1e12:
+            return f"{value / factor:g}{suffix}"
+    return f"{value:,g}"

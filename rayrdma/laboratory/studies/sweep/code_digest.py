@@ -16,6 +16,7 @@ from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
+from rayrdma.laboratory.faults.behaviour import Behaviour
 from rayrdma.model.errors import UsageError
 from rayrdma.model.protocol import Protocol
 from rayrdma.replication.carry_over.class_version import meaning
@@ -28,8 +29,8 @@ _SOURCES: dict[str, bytes] = {}
 """The content of each file of a protocol, as a sweep in this process first saw it."""
 
 
-def digest_protocol(protocol: type[Protocol], checks_files: bool = False) -> int:
-    """Return a hash of a protocol's class, and of the classes, functions and values that it uses, except libraries.
+def digest_protocol(protocol: type[Protocol] | type[Behaviour], checks_files: bool = False) -> int:
+    """Return a hash of a protocol or a behaviour, and of the code and the values that it uses, except libraries.
 
     Raises:
         UsageError: ``checks_files`` is set, and one of their files has changed since an earlier such call. Python
@@ -83,7 +84,7 @@ def _imported_modules(function: FunctionType) -> Iterator[ModuleType]:
                 yield import_module(".".join([use.name.rstrip("."), *use.attributes]), package)
 
 
-def _is_protocol_code(protocol: type[Protocol], name: str, is_whole_module: bool) -> bool:
+def _is_protocol_code(protocol: type, name: str, is_whole_module: bool) -> bool:
     package = name.partition(".")[0]
     if package == "rayrdma":
         return name.startswith("rayrdma.protocols.") and not is_whole_module

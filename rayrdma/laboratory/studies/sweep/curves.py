@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from statistics import NormalDist, median
 from typing import NamedTuple, TypeVar
 
@@ -13,6 +13,7 @@ from rayrdma.laboratory.results.quantities import percentile
 from .rows import INVALID, LOST, SUCCESSES, Row
 
 K = TypeVar("K")
+T = TypeVar("T")
 Z_95 = NormalDist().inv_cdf(0.975)
 
 
@@ -42,7 +43,7 @@ def series_of(row: Row) -> Series:
     return Series(row.protocol, row.topology)
 
 
-def group(rows: Iterable[Row], key: Callable[[Row], K]) -> dict[K, list[Row]]:
+def group(rows: Iterable[T], key: Callable[[T], K]) -> dict[K, list[T]]:
     """Group rows by a key, in the order of their first appearance."""
     groups = defaultdict(list)
     for row in rows:
@@ -74,11 +75,11 @@ def wilson_interval(successes: int, trials: int) -> tuple[float, float]:
     return max(0.0, min(share, middle - half)), min(1.0, max(share, middle + half))
 
 
-def medians(rows: Iterable[Row], x_of: Callable[[Row], float], column: str) -> list[Estimate]:
-    """Return the median of a column for each x, with the 10th and the 90th percentile."""
+def medians(rows: Iterable[Row], x_of: Callable[[Row], float], y_of: Callable[[Row], float | None]) -> list[Estimate]:
+    """Return the median of the finite values for each x, with the 10th and the 90th percentile."""
     estimates = []
     for x, runs in sorted(group(rows, x_of).items()):
-        values: Sequence[float] = [value for run in runs if (value := getattr(run, column)) is not None]
+        values = [value for value in map(y_of, runs) if value is not None and math.isfinite(value)]
         if values:
             estimates.append(Estimate(x, median(values), percentile(values, 10), percentile(values, 90)))
     return estimates

@@ -1,4 +1,4 @@
-"""Draws the figures of a sweep, at the width of a paper's page or column."""
+"""Draws how often and how fast the runs of a sweep decide, and at what cost, against n or the crashes."""
 
 from __future__ import annotations
 
@@ -7,48 +7,34 @@ import textwrap
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from operator import attrgetter
-from typing import Any, NamedTuple
+from typing import Any
 
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
-from matplotlib.lines import Line2D
-from matplotlib.transforms import ScaledTranslation, Transform
+from matplotlib.transforms import Transform
 
-from rayrdma.laboratory.results.plots import QUIET, STYLE
-from rayrdma.laboratory.results.quantities import format_count
+from rayrdma.laboratory.results.plots import QUIET
 
 from .axes import scale_crashes, scale_shares, scale_sizes, scale_values
+from .canvas import (
+    COLOURS,
+    DASHES,
+    MAX_PANELS,
+    MAX_TITLE_CHARACTERS,
+    PAGE_WIDTH_IN,
+    Drawn,
+    canvas,
+    line_style,
+    offset,
+    spread,
+    wrapped_panels,
+)
+from .captions import OFFSET, describe_method, join_sentences
 from .curves import Estimate, Series, crashed_share, deciding_shares, group, medians, series_of
-from .grid import ARRAY, LIVE, SIMULATED
 from .rows import NO_GRAPH, PROBLEMS, SUCCESSES, Row, describe_series
+from .settings import LIVE
 
-PRINT_STYLE: Any = STYLE | {
-    "font.size": 8,
-    "axes.titlesize": 8,
-    "axes.titleweight": "normal",
-    "axes.titlepad": 4,
-    "axes.facecolor": "white",
-    "figure.facecolor": "white",
-    "figure.autolayout": False,
-    "figure.constrained_layout.use": False,
-    "grid.linewidth": 0.5,
-    "legend.fontsize": 7.5,
-    "xtick.labelsize": 7,
-    "ytick.labelsize": 7,
-    "pdf.fonttype": 42,  # publishers refuse Type 3 fonts
-    "text.parse_math": False,  # a protocol's name may have dollar signs
-}
-COLOURS = "#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#222222", "#56b4e9", "#8c6d31"
-"""Okabe and Ito's palette for colour-blind readers, with brown for its yellow. Markers differ too, for grey print."""
-MARKERS = "o", "s", "^", "D", "P", "X", "<", ">", "h", "p", "*", "d", "H"
-DASHES = "-", "--", ":", "-."
-PAGE_WIDTH_IN, SINGLE_WIDTH_IN = 7.0, 4.6
-LINE_HEIGHT_IN = 0.14
-CHARACTERS_PER_IN = 16
-MAX_TITLE_CHARACTERS = 28
 MAX_COLUMNS = 4
-MAX_PANELS = 12
-"""A figure shows at most this many sizes or fractions, evenly spread over those of the sweep."""
 MAX_COST_ROWS = 3
 COSTS = {
     "messages": "Messages",
@@ -63,26 +49,22 @@ COST_PANELS = {
     "first_max_": "busiest process,\nuntil the first decision",
     "max_": "busiest process,\nuntil the end",
 }
-ENGINE_NAMES = {SIMULATED: "in the simulator", LIVE: "live on Ray", ARRAY: "in the array engine"}
-CRASH_NAMES = {"random": "random crashes", "worst": "the worst crashes found"}
 GRAPH_BOUND = "the graph's proven bound, up to which any survivors reach a majority of the memories"
 CLAIMED_BOUND = "the tolerance that a protocol without a graph claims"
 MEDIANS = "Medians of the runs that decided; bars from the 10th to the 90th percentile. No marker: no run decided."
 
 
-class Drawn(NamedTuple):
-    """A figure, with the name of its files and its title."""
-
-    name: str
-    title: str
-    figure: Figure
-
-
 class Artist:
-    """Draws the figures of some rows, none of which is invalid or lost. Use it under `PRINT_STYLE`."""
+    """Draws the figures of some rows, none of which is invalid or lost. Use it under `PRINT_STYLE`.
 
-    def __init__(self, rows: Sequence[Row]) -> None:
+    Args:
+        rows: runs that have the same value on each axis of ``--vary``.
+        conditions: what each caption says about the links and the faults.
+    """
+
+    def __init__(self, rows: Sequence[Row], conditions: str = "") -> None:
         self._rows = rows
+        self._conditions = conditions
         self._decided = [row for row in rows if row.verdict in SUCCESSES]
         self._series = [*dict.fromkeys(map(series_of, rows))]
         self._protocols = [*dict.fromkeys(each.protocol for each in self._series)]
@@ -175,7 +157,7 @@ class Artist:
 
     def _cost(self, column: str, title: str) -> Figure:
         slices = self._slices(MAX_COST_ROWS)
-        figure, area = self._canvas(PAGE_WIDTH_IN, 0.65 + 1.35 * len(slices), MEDIANS)
+        figure, area = canvas(PAGE_WIDTH_IN, 0.65 + 1.35 * len(slices), self._legend_entries(), self._caption(MEDIANS))
         grid = area.subplots(len(slices), len(COST_PANELS), sharex=True, squeeze=False)
         area.supxlabel(self._x_label(), fontsize=8)
         # The two panels of all processes share their scale, and so do those of the busiest.
@@ -208,7 +190,7 @@ class Artist:
         self._scale_x(axes)
         values = []
         for series, runs in group(rows, series_of).items():
-            estimates = medians(runs, attrgetter("processes") if self._by_size else crashed_share, column)
+            estimates = medians(runs, attrgetter("processes") if self._by_size else crashed_share, attrgetter(column))
             self._plot(axes, series, estimates, self._series)
             values += [end for each in estimates for end in (each.low, each.high)]
         return values
@@ -223,9 +205,9 @@ class Artist:
             return
         x, value, low, high = zip(*estimates, strict=True)
         style = self._style(series)
-        offset = _offset(axes, series, among)
-        axes.vlines(x, low, high, color=style["color"], lw=0.9, alpha=0.55, transform=offset)
-        axes.plot(x, value, transform=offset, **style)
+        moved = _offset(axes, series, among)
+        axes.vlines(x, low, high, color=style["color"], lw=0.9, alpha=0.55, transform=moved)
+        axes.plot(x, value, transform=moved, **style)
 
     def _style(self, series: Series) -> dict[str, Any]:
         """Return a series' line and marker."""
@@ -235,9 +217,7 @@ class Artist:
         else:
             number = self._series.index(series)
             dash, colour = divmod(number, len(COLOURS))
-        marker = MARKERS[number % len(MARKERS)]
-        style = {"color": COLOURS[colour], "ls": DASHES[dash % len(DASHES)], "marker": marker, "ms": 3.6, "lw": 1.1}
-        return style | {"mew": 0.7, "mfc": "white" if dash % 2 else COLOURS[colour]}
+        return line_style(colour, dash, number)
 
     def _legend_entries(self) -> list[tuple[str, dict[str, Any]]]:
         """Return the label and the style of each entry."""
@@ -252,66 +232,20 @@ class Artist:
     def _wrapped_panels(
         self, count: int, note: str, x_label: str, y_label: str, columns: int | None = None
     ) -> tuple[Figure, list[Axes]]:
-        """Return a figure whose panels share their scales, and fill its rows from the left."""
-        columns = columns or {1: 1, 2: 2, 4: 2, 7: 4, 8: 4, 10: 4, 11: 4}.get(count, 3)  # the fewest empty places
-        lines = math.ceil(count / columns)
-        is_narrow = count == 1 and len(self._series) <= 6
-        height = 0.4 + lines * ((2.0 if lines == 1 else 1.7) if count > 1 else 2.5 if is_narrow else 3.0)
-        figure, area = self._canvas(SINGLE_WIDTH_IN if is_narrow else PAGE_WIDTH_IN, height, note)
-        grid = [*area.subplots(lines, columns, sharex=True, sharey=True, squeeze=False).flat]
-        for position in range(count, len(grid)):
-            grid[position].remove()
-            grid[position - columns].tick_params(labelbottom=True)
-        for position, axes in enumerate(grid[:count]):
-            axes.set_xlabel(x_label if position + columns >= count else "")
-            axes.set_ylabel(y_label if position % columns == 0 else "")
-        return figure, grid[:count]
+        return wrapped_panels(count, self._legend_entries(), self._caption(note), x_label, y_label, columns)
 
-    def _canvas(self, width: float, height: float, note: str) -> tuple[Figure, Any]:
-        """Return a figure with its legend and its note at the bottom, and the area for its panels."""
-        characters = int(width * CHARACTERS_PER_IN)
-        entries = self._legend_entries()
-        labels = [textwrap.fill(label, characters - 10) for label, _ in entries]
-        fits_one_line = sum(len(label) + 8 for label in labels) <= characters
-        columns = len(labels) if fits_one_line else max(1, characters // (max(map(len, labels)) + 8))
-        legend_in = LINE_HEIGHT_IN * (math.ceil(len(labels) / columns) + "".join(labels).count("\n")) + 0.08
-        offset = " Series are slightly offset." if len(self._series) > 1 else ""
-        text = textwrap.wrap(f"{self._method()} {note}{offset}", int(characters * 1.25))
-        below_in = legend_in + 0.8 * LINE_HEIGHT_IN * len(text) + 0.06
-        figure = Figure(figsize=(width, height + below_in))
-        area, below = figure.subfigures(2, 1, squeeze=False, height_ratios=[height, below_in], hspace=0).flat
-        handles = [Line2D([], [], **style) for _, style in entries]
-        # Older Matplotlib hides a label that starts with an underscore.
-        labels = [f" {label}" if label.startswith("_") else label for label in labels]
-        legend = below.legend(
-            handles, labels, loc="upper center", ncols=columns, borderaxespad=0, labelspacing=0.35, handlelength=2.6
-        )
-        legend.set_in_layout(False)
-        below.text(0.5, 0.03 / below_in, "\n".join(text), ha="center", va="bottom", fontsize=6.5, color=QUIET)
-        return figure, area
-
-    def _method(self) -> str:
-        """Return the sentence that says how the data was measured."""
-        row = self._rows[0]
-        schedule = f" ({row.schedule} schedule)" if row.engine == SIMULATED else ""
-        crashes = f", with {CRASH_NAMES[row.crash]}" if any(each.fraction for each in self._rows) else ""
-        runs = format_count(1 + max(each.seed for each in self._rows), "run")
-        subject = f"{row.protocol}, measured" if self._compares_graphs else "Measured"
-        return f"{subject} {ENGINE_NAMES[row.engine]}{schedule}{crashes}; {runs} per point."
+    def _caption(self, note: str) -> str:
+        method = describe_method(self._rows, self._rows[0].protocol if self._compares_graphs else "")
+        return join_sentences(method, self._conditions, note, OFFSET if len(self._series) > 1 else "")
 
 
 def _spread(groups: Mapping[Any, list[Row]], limit: int) -> dict[Any, list[Row]]:
     """Return up to ``limit`` groups in ascending order, including the first and the last."""
-    keys = sorted(groups)
-    if len(keys) > limit:
-        keys = [keys[round(position * (len(keys) - 1) / (limit - 1))] for position in range(limit)]
-    return {key: groups[key] for key in keys}
+    return {key: groups[key] for key in spread(sorted(groups), limit)}
 
 
 def _offset(axes: Axes, series: Series, among: Sequence[Series]) -> Transform:
-    """Return a transform that moves a series by up to a marker's width, so that equal curves stay visible."""
-    offset_pt = (among.index(series) - (len(among) - 1) / 2) * min(1.5, 7 / len(among))
-    return axes.transData + ScaledTranslation(offset_pt / 72, 0, axes.figure.dpi_scale_trans)
+    return offset(axes, among.index(series), len(among))
 
 
 def _describe_fraction(rows: Sequence[Row]) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 from dataclasses import replace
+from itertools import islice
 from threading import Event
 from typing import Any, NamedTuple
 
@@ -21,37 +22,50 @@ from rayrdma.laboratory.experiment import (
     resilience_of,
 )
 from rayrdma.laboratory.faults.listing import list_briefly
-from rayrdma.laboratory.faults.plan import CrashSet
 from rayrdma.laboratory.inputs.crash_sets import certified_survivors, crash_count
 from rayrdma.laboratory.inputs.scenario import check_size
 from rayrdma.laboratory.results.recording import Recording
-from rayrdma.laboratory.results.replay import Replay
+from rayrdma.laboratory.results.replay import PlannedFault, RecordedByzantine, Replay
 from rayrdma.laboratory.results.result import DECIDED, UNKNOWN, VIOLATED, Cause, Result
+from rayrdma.laboratory.samples import Samples
 from rayrdma.laboratory.studies.scale.ballots import run_ballots
 from rayrdma.laboratory.studies.scale.run import ScaleConfig, run_scale
 from rayrdma.laboratory.used_files import Digests, as_local, used_files, watching_files
-from rayrdma.model.errors import EnvironmentProblem, RayrdmaError, UsageError
+from rayrdma.model.errors import EnvironmentProblem, ProtocolError, RayrdmaError, UsageError
 from rayrdma.model.protocol import tolerated_failures
 from rayrdma.protocols.mm_broadcast import byzantine_tolerance
 from rayrdma.protocols.mm_paxos import MMPaxos
 
-from .grid import ARRAY, SIMULATED, Job
-from .rows import ERROR, INVALID, LOST, TIMEOUT, Row
+from .columns import STATISTICS, metric_column, number_cell, summary_column
+from .grid import Job
+from .rows import ERROR, INVALID, LOST, TIMEOUT, Row, split_values
+from .settings import ARRAY, SIMULATED
+from .sketches import sketch
+from .table import on_one_line
 from .topologies import build_graph
 
 DELAYS_PER_BEN_OR_ROUND = 6
 """In the array engine, each of a round's two phases is a swap and a message, for all processes together."""
 MAX_REHEARSED_EVENTS = 100_000
 """How much of a live point is simulated to find its files."""
+MAX_METRICS, MAX_SAMPLES = 200, 40
+"""The limits for one run. More names than these are data that has ended up in the names."""
 _AT_TIMEOUT = Cause.STILL_ACTIVE, Cause.SLOW_ACTOR, Cause.OWN_CODE
 
 
 class Measured(NamedTuple):
-    """The row of a point, the replay file of its violation if it has one, and the user's files that it has read."""
+    """The outcome of a point.
+
+    Attributes:
+        replay: the replay file of its violation, if it has one.
+        files: the user's files that it has read.
+        sketches: the file with the `Sketches` of its samples, if it has any.
+    """
 
     row: Row
     replay: bytes | None = None
     files: Digests | None = None
+    sketches: bytes | None = None
 
 
 def prove_bound(job: Job) -> int | None:
@@ -91,8 +105,10 @@ def _measure(job: Job) -> Measured:
         if job.settings.engine == ARRAY:
             return Measured(_run_arrays(job))
         recording = record_run(_experiment(job), on_start=started.set)
-        row = result_row(job, recording.result())
-        return Measured(row, _replay_file(job, recording) if row.verdict == VIOLATED else None)
+        result = recording.result()
+        row = result_row(job, result)
+        replay = _replay_file(job, recording) if row.verdict == VIOLATED else None
+        return Measured(row, replay, sketches=_sketch_file(job, result))
     except BaseException as error:  # no Ctrl-C reaches a worker, so even a KeyboardInterrupt is the protocol's own
         return Measured(failure_row(job, error, started.is_set()))
 
@@ -112,7 +128,8 @@ def measure_live(job: Job) -> Measured:
     started = Event()
     try:
         recording = record_run(_experiment(job), on_start=started.set, watches_files=job.protocol.is_user_code)
-        return Measured(result_row(job, recording.result()), files=as_local(recording.files))
+        result = recording.result()
+        return Measured(result_row(job, result), files=as_local(recording.files), sketches=_sketch_file(job, result))
     except Exception as error:
         return Measured(failure_row(job, error, started.is_set()))
 
@@ -142,9 +159,9 @@ def _checked_size(job: Job) -> int:
 def _experiment(job: Job) -> Experiment:
     point, settings = job.point, job.settings
     if job.family is None:
-        scaling = ScalingConfig(point.processes, settings.memories)
+        scaling = ScalingConfig(point.processes, settings.memories, machines=settings.machines)
     else:
-        scaling = ScalingConfig(topology=build_graph(job.family, _checked_size(job)))
+        scaling = ScalingConfig(topology=build_graph(job.family, _checked_size(job)), machines=settings.machines)
     config = RunConfig(
         engine=settings.engine,
         transport=settings.transport,
@@ -152,9 +169,12 @@ def _experiment(job: Job) -> Experiment:
         seed=point.seed,
         timeout=settings.timeout,
         max_events=settings.max_events,
+        duration=settings.duration,
+        links=settings.links,
     )
-    faults = [CrashSet(settings.crash, point.fraction)] if point.fraction else []
-    return Experiment(job.protocol.load(), scaling=scaling, run=config, faults=faults)
+    protocol, byzantine = job.protocol.load(job.parameters)
+    faults = [*settings.faults.timed(point.fraction), *byzantine]
+    return Experiment(protocol, scaling=scaling, run=config, faults=faults)
 
 
 def result_row(job: Job, result: Result) -> Row:
@@ -168,7 +188,8 @@ def result_row(job: Job, result: Result) -> Row:
         reason = "the run reached its limit of events; raise --max-events"
     tolerated = None
     if job.family is None:
-        tolerated = tolerated_failures(job.protocol.load(), result.processes, result.memories).processes
+        protocol, _ = job.protocol.load(job.parameters)
+        tolerated = tolerated_failures(protocol, result.processes, result.memories).processes
     return job.row(
         verdict,
         reason,
@@ -177,9 +198,41 @@ def result_row(job: Job, result: Result) -> Row:
         delays=result.first_decision_delays,
         seconds=result.first_decision_seconds,
         rounds=result.round_log[-1].rounds_taken or None,
+        never_struck=list_briefly(result.never_struck) if job.settings.faults.others else "",
+        numbers=_numbers(job, result),
         **_cost_columns(result.costs, ""),
         **_cost_columns(result.first_decision_costs, "first_"),
     )
+
+
+def _numbers(job: Job, result: Result) -> tuple[tuple[str, float | None], ...]:
+    """Return a run's metrics and the summaries of its samples, each with its column."""
+    if len(result.metrics) > MAX_METRICS and result.verdict != VIOLATED:
+        raise ProtocolError(
+            f"the run has {len(result.metrics):,} metrics, and a sweep takes {MAX_METRICS}; note samples instead"
+        )
+    axes = split_values(job.point.vary)
+    numbers = {metric_column(name, axes): value for name, value in islice(result.metrics.items(), MAX_METRICS)}
+    for name, samples in _samples(job, result).items():
+        summary = samples.summary()
+        numbers |= {summary_column(name, statistic): summary[statistic] for statistic in STATISTICS}
+    return tuple((column, number_cell(numbers[column])) for column in sorted(numbers))
+
+
+def _samples(job: Job, result: Result) -> dict[str, Samples]:
+    """Return the `MAX_SAMPLES` samples with the most values. A released protocol may note under any number of names."""
+    if not job.protocol.has_samples:
+        return {}
+    return dict(sorted(result.samples.items(), key=lambda each: (-len(each[1]), each[0]))[:MAX_SAMPLES])
+
+
+def _sketch_file(job: Job, result: Result) -> bytes | None:
+    sketches = {
+        on_one_line(name): found
+        for name, samples in _samples(job, result).items()
+        if (found := sketch(samples.times, samples.values, job.settings.duration)) is not None
+    }
+    return msgspec.json.encode(sketches) if sketches else None
 
 
 def _cost_columns(costs: Costs | None, prefix: str) -> dict[str, Any]:
@@ -189,8 +242,15 @@ def _cost_columns(costs: Costs | None, prefix: str) -> dict[str, Any]:
 
 def _replay_file(job: Job, recording: Recording) -> bytes:
     replay = msgspec.json.decode(recording.replay_of_only_round(), type=Replay)
-    # This worker has a copy of the class, which does not know its file.
-    return msgspec.json.encode(msgspec.structs.replace(replay, protocol=job.protocol.replayed_as))
+    # This worker has copies of the classes, which do not know their files.
+    references = job.protocol.behaviours_replayed_as
+    faults = [
+        each if (own := each.byzantine) is None
+        else PlannedFault(byzantine=RecordedByzantine(own.process, references[own.process]))
+        for each in replay.faults
+    ]  # fmt: skip
+    protocol = job.with_parameters(job.protocol.replayed_as)
+    return msgspec.json.encode(msgspec.structs.replace(replay, protocol=protocol, faults=faults))
 
 
 def _run_arrays(job: Job) -> Row:
@@ -199,7 +259,7 @@ def _run_arrays(job: Job) -> Row:
     point = job.point
     config = ScaleConfig(
         build_graph(job.family, point.processes),
-        crash=job.settings.crash if point.fraction else "none",
+        crash=job.settings.faults.fraction_set if point.fraction else "none",
         fraction=point.fraction or None,
         coin=job.protocol.coin,
         seed=point.seed,

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import warnings
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 
 import matplotlib
@@ -15,16 +16,24 @@ from rayrdma.laboratory.results.plots import DARK_MODE_STYLE, embed, encode
 from rayrdma.laboratory.results.quantities import format_count
 from rayrdma.laboratory.results.result import VIOLATED
 
-from .curves import group, measured_rows, series_of
-from .drawing import COSTS, ENGINE_NAMES, PRINT_STYLE, Artist
+from .canvas import PRINT_STYLE, Drawn
+from .captions import ENGINE_NAMES, describe_conditions
+from .curves import group, measured_rows, medians, series_of
+from .drawing import COSTS, Artist
+from .grid import Grid
+from .metric_figures import METRIC, THROUGHPUT_LATENCY, draw_metrics, draw_outcomes, metric_names, metric_of
 from .rows import PROBLEMS, SUCCESSES, Row
+from .sample_figures import CDF, TIMELINE, draw_samples
 from .saved import RESULTS
+from .sketches import Sketches
 from .table import write_file
+from .view import View
 
 PAGE = "sweep.html"
 FORMATS = "svg", "pdf"
 MAX_LISTED_RUNS = 50
 """The page lists this many runs of each verdict that is a problem."""
+MAX_LISTED_POINTS = 200
 MORE_STYLE = """
 .figures td:last-child { min-width: 0; } a { color: var(--mark); }
 .runs li { margin-top: 0.6rem; overflow-wrap: anywhere; } .runs code { display: block; color: var(--quiet); }
@@ -32,15 +41,30 @@ MORE_STYLE = """
 PIXELS_PER_IN = 137
 
 
-def write_report(folder: Path, rows: Sequence[Row]) -> tuple[Path, list[Path]]:
-    """Write the figures and the page, and return their paths."""
+def draw_figures(view: View, load: Callable[[Row], Sketches]) -> Iterator[Drawn]:
+    """Yield each figure for which there is data, the user's own numbers first. Use this under `PRINT_STYLE`."""
+    yield from draw_metrics(view)
+    yield from draw_samples(view, load)
+    has_axis = any(len(axis.values) > 1 for axis in view.grid.axes)
+    if has_axis or not any(protocol.decides for protocol in view.grid.protocols.values()):
+        yield from draw_outcomes(view)
+    else:
+        values = "".join(f"With {axis.name} = {value}. " for axis in view.grid.axes for value in axis.values)
+        yield from Artist(view.rows, (values + describe_conditions(view.grid)).strip()).figures()
+
+
+def write_report(
+    folder: Path, rows: Sequence[Row], planned: Grid, load: Callable[[Row], Sketches]
+) -> tuple[Path, list[Path]]:
+    """Write the figures and the page, and return their paths. ``load`` returns the sketches of a row's samples."""
     files: list[Path] = []
     sections: list[str] = []
     measured = measured_rows(rows)
+    view = View(measured, planned) if measured else None
     with matplotlib.rc_context(PRINT_STYLE), warnings.catch_warnings():
         # The page and the table show a name correctly even if the figures' font lacks one of its characters.
         warnings.filterwarnings("ignore", "Glyph .* missing from", UserWarning)
-        for name, title, drawn in Artist(measured).figures() if measured else ():
+        for name, title, drawn in draw_figures(view, load) if view else ():
             ConstrainedLayoutEngine().execute(drawn)  # once, because an attached engine would run for each format
             encoded = {format: encode(drawn, format, PRINT_STYLE) for format in FORMATS}
             for format, content in encoded.items():
@@ -48,10 +72,12 @@ def write_report(folder: Path, rows: Sequence[Row]) -> tuple[Path, list[Path]]:
                 write_file(files[-1], content)
             links = ", ".join(f'<a href="{file.name}">{file.name}</a>' for file in files[-len(FORMATS) :])
             width = f"max-width: {drawn.get_figwidth() * PIXELS_PER_IN:.0f}px"
-            shown = f'<div style="{width}">{embed(encoded["svg"], name, title)}</div>'
-            sections += f"<h2>{title}</h2>", figure(shown, links)
+            shown = f'<div style="{width}">{embed(encoded["svg"], name, escape_text(title))}</div>'
+            sections += f"<h2>{escape_text(title)}</h2>", figure(shown, links)
     _remove_other_figures(folder, files)
-    parts = [*_head(rows), *_problems(rows), *sections, "<h2>Every series</h2>", _series_table(measured)]
+    parts = [*_head(rows), *_problems(rows), *sections, *(_metrics_table(view) if view else ())]
+    if any(protocol.decides for protocol in planned.protocols.values()):
+        parts += "<h2>Every series</h2>", _series_table(measured, bool(planned.settings.faults.others))
     write_file(folder / PAGE, page("Sweep", parts, DARK_MODE_STYLE + MORE_STYLE).encode())
     return folder / PAGE, files
 
@@ -62,8 +88,10 @@ def _figure_path(folder: Path, name: str, format: str) -> Path:
 
 def _remove_other_figures(folder: Path, written: Sequence[Path]) -> None:
     """Remove the figures of an earlier version of the protocol for which there is no data now."""
-    names = "decided", "time", *(column.replace("_", "-") for column in COSTS)
-    for path in {_figure_path(folder, name, format) for name in names for format in FORMATS}.difference(written):
+    names = "decided", "time", THROUGHPUT_LATENCY, *(column.replace("_", "-") for column in COSTS)
+    patterns = *names, *(f"{kind}-*" for kind in (METRIC, CDF, TIMELINE))
+    found = {path for each in patterns for format in FORMATS for path in folder.glob(f"sweep-{each}.{format}")}
+    for path in found.difference(written):
         path.unlink(missing_ok=True)
 
 
@@ -95,7 +123,26 @@ def _describe_run(row: Row) -> str:
     return f"<li><b>{escape_text(str(row.point))}:</b> {escape_text(row.reason)}{replay}{command}</li>"
 
 
-def _series_table(rows: Sequence[Row]) -> str:
+def _metrics_table(view: View) -> Iterator[str]:
+    if not (names := metric_names(view.ended)):
+        return
+    dimensions = [view.series, *view.dimensions]
+    points = group(view.ended, lambda row: tuple(each.text_of(row) for each in dimensions))
+    lines: list[Sequence[Cell] | str] = []
+    for texts, runs in [*points.items()][:MAX_LISTED_POINTS]:
+        found = (medians(runs, lambda row: 0, partial(metric_of, name)) for name in names)
+        lines.append([", ".join(texts), str(len(runs)), *(_format(each[0].value) if each else "-" for each in found)])
+    yield "<h2>Metrics</h2>"
+    yield grid(["point", ">runs", *(f">{view.quantity(name).label}" for name in names)], lines)
+    rest = f" {RESULTS} has the other points." if len(points) > MAX_LISTED_POINTS else ""
+    yield f'<p class="footnote">Medians of the runs that ended without a violation.{rest}</p>'
+
+
+def _format(value: float) -> str:
+    return f"{value:,.0f}" if 1000 <= abs(value) < 1e15 else f"{value:.4g}"
+
+
+def _series_table(rows: Sequence[Row], has_other_faults: bool) -> str:
     heads = (
         "protocol",
         "topology",
@@ -110,13 +157,13 @@ def _series_table(rows: Sequence[Row]) -> str:
         undecided = [run.crashed or 0 for run in runs if run.verdict not in SUCCESSES]
         tolerated = next((run.tolerated for run in runs if run.tolerated is not None), None)
         fewest = min(undecided, default=None)
-        is_within_bound = fewest is not None and tolerated is not None and fewest <= tolerated
+        is_within_bound = fewest is not None and tolerated is not None and fewest <= tolerated and not has_other_faults
         numbers = n, len(runs), len(runs) - len(undecided), tolerated, fewest
         *cells, last = ("-" if number is None else f"{number:,}" for number in numbers)
         lines.append([protocol, topology, *cells, (last, not is_within_bound)])
     note = (
         "On a graph, the bound is a number of crashes after which any survivors provably reach a majority of the "
         "memories. The graph may tolerate more. mm-broadcast and mm-robust-paxos have the graph's Byzantine bound. "
-        "Without a graph, the bound is the protocol's own claim."
+        "Without a graph, the bound is the protocol's own claim. The crashes are those of --fraction."
     )
     return f'{grid(heads, lines)}<p class="footnote">{note}</p>'

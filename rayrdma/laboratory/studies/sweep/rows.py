@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import shlex
+from collections.abc import Mapping
+from functools import lru_cache
 from typing import NamedTuple
 
 import msgspec
 
-from rayrdma.laboratory.faults.plan import CrashSet
 from rayrdma.laboratory.results.result import DECIDED, DONE, UNKNOWN, VIOLATED
 
 INVALID = "invalid"
@@ -25,17 +27,30 @@ PROBLEMS = VIOLATED, LOST, ERROR, TIMEOUT, UNKNOWN, INVALID
 
 
 class Point(NamedTuple):
-    """The coordinates of one run."""
+    """The coordinates of one run. ``vary`` has its value on each axis of ``--vary``, as `join_values` writes them."""
 
     protocol: str
     topology: str
     processes: int
     fraction: float
     seed: int
+    vary: str = ""
 
     def __str__(self) -> str:
         system = describe_series(self.protocol, self.topology)
-        return f"{system} with n = {self.processes}, fraction {self.fraction} and seed {self.seed}"
+        values = "".join(f"{name} = {value}, " for name, value in split_values(self.vary).items())
+        return f"{system} with n = {self.processes}, {values}fraction {self.fraction} and seed {self.seed}"
+
+
+def join_values(values: Mapping[str, str]) -> str:
+    """Return a point's values by axis as one text, such as ``k=2 loss=0.01``, whatever the order of the axes."""
+    return shlex.join(f"{name}={value}" for name, value in sorted(values.items()))
+
+
+@lru_cache(maxsize=4096)
+def split_values(vary: str) -> Mapping[str, str]:
+    """Return the values by axis that `join_values` was given. Raise ValueError for other text."""
+    return dict(word.split("=", 1) for word in shlex.split(vary))
 
 
 def describe_series(protocol: str, topology: str) -> str:
@@ -47,6 +62,9 @@ class Row(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """One run. The order of the fields is that of the columns, which ``docs/laboratory/sweeps.md`` describes.
 
     A simulated row holds no wall-clock time, so that the same sweep always gives the same file.
+
+    Attributes:
+        numbers: the metrics and the summaries of the samples, each with its column, in the order of those names.
     """
 
     protocol: str
@@ -92,13 +110,23 @@ class Row(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     command: str = ""
     version: str
     digest: str
+    vary: str = ""
+    links: str = ""
+    duration: float | None = None
+    pause: str = ""
+    partition: str = ""
+    byzantine: str = ""
+    machines: int | None = None
+    never_struck: str = ""
+    samples: str = ""
+    numbers: tuple[tuple[str, float | None], ...] = ()
 
     @property
     def point(self) -> Point:
         """The coordinates of the run."""
-        return Point(self.protocol, self.topology, self.processes, self.fraction, self.seed)
+        return Point(self.protocol, self.topology, self.processes, self.fraction, self.seed, self.vary)
 
     @property
     def lacks_its_crashes(self) -> bool:
         """Whether the run's fraction asks for crashes, and is too small for even one."""
-        return self.crashed is not None and CrashSet(self.crash, self.fraction).is_unmet_by(self.crashed)
+        return self.crashed == 0 and self.fraction > 0

@@ -15,14 +15,20 @@ from rayrdma.laboratory.used_files import Digests, have_changed
 from rayrdma.model.errors import UsageError
 from rayrdma.version import VERSION
 
-from .grid import LIVE, Grid
+from .columns import RowLayout
+from .grid import Grid
 from .rows import ERROR, INVALID, LOST, TIMEOUT, Point, Row
+from .settings import LIVE
+from .sketches import Sketches
 from .table import Table, write_file
 
-RESULTS, OUTDATED, REPLAYS, FILES = "results.csv", "outdated.csv", "replays", "files.json"
+RESULTS, OUTDATED, REPLAYS, SKETCHES, FILES = "results.csv", "outdated.csv", "replays", "samples", "files.json"
 EDITED = "edited"
 """Stands for the digest of a file that was edited while the sweep ran. No content has it."""
-DEFINING_SETTINGS = "engine", "crash", "schedule", "memories", "transport"
+DEFINING_SETTINGS = (
+    *("engine", "schedule", "memories", "transport", "machines", "duration", "links"),
+    *("crash", "pause", "partition", "byzantine"),
+)
 """The settings that all rows of a folder share. The others are limits, which only decide whether a run gets to end."""
 
 
@@ -38,7 +44,7 @@ class SavedRows:
     def __init__(self, folder: Path, grid: Grid) -> None:
         self._folder = folder
         self._grid = grid
-        self._table = Table(folder / RESULTS, Row)
+        self._table = Table(folder / RESULTS, RowLayout())
         self.rows: dict[Point, Row] = {}
         found = self._table.load()
         self._files = self._load_files()
@@ -97,10 +103,13 @@ class SavedRows:
 
     def _foreign_part(self, row: Row) -> str:
         """Describe what a row has and the grid lacks. Return nothing if it is one of the grid's runs."""
+        if row.point not in self._grid:
+            return str(row.point)
+        expected = self._grid.job(row.point).settings.cells()
         for name in DEFINING_SETTINGS:
-            if (value := getattr(row, name)) != getattr(self._grid.settings, name):
-                return f"the default of --{name}" if value is None else f"--{name} {value}"
-        return "" if row.point in self._grid else str(row.point)
+            if (value := getattr(row, name)) != expected[name]:
+                return f"the default of --{name}" if value in (None, "") else f"--{name} {value}"
+        return ""
 
     def _is_current(self, row: Row) -> bool:
         if self._foreign_part(row) or row.protocol in self._edited:
@@ -115,28 +124,47 @@ class SavedRows:
             return True
         if (row.engine, row.verdict) == (LIVE, ERROR):  # an actor that raises an error reports no files
             return True
+        if row.samples and not (self._folder / row.samples).is_file():  # the figures would silently lack this run
+            return True
         return row.verdict == LOST or (has_other_limits and row.verdict in (TIMEOUT, UNKNOWN))
 
     def _set_aside(self, rows: list[Row]) -> None:
-        outdated = Table(self._folder / OUTDATED, Row)
+        outdated = Table(self._folder / OUTDATED, RowLayout())
         kept = set(outdated.load())  # an earlier start may have been killed before it removed them from the results
         outdated.append(row for row in rows if row not in kept)
         names = list_briefly([*dict.fromkeys(row.protocol for row in rows)])
-        what = "a file" if self._edited.intersection(row.protocol for row in rows) else "the code or the graph file"
+        what = "the code or the graph file"
+        if self._edited.intersection(row.protocol for row in rows):
+            what = "a file"
+        elif any(self._grid.job(row.point).sites for row in rows):
+            what = "the code, the graph file or the matrix of latencies"
         warnings.warn(
             f"{what} of {names} has changed, so {format_count(len(rows), 'point')} will run "
             f"again; the old rows are in {outdated.path}",
             stacklevel=1,
         )
 
-    def add(self, row: Row, replay: bytes | None) -> None:
-        """Save a finished point."""
-        if replay is not None:
-            name = hashlib.sha256(repr((row.point, row.digest)).encode()).hexdigest()[:16]
-            row = msgspec.structs.replace(row, replay=f"{REPLAYS}/{name}.json")
-            write_file(self._folder / row.replay, replay)  # first, so that no row links to a missing file
+    def add(self, row: Row, replay: bytes | None, sketches: bytes | None = None) -> None:
+        """Save a finished point. Its files come first, so that no row links to a missing one."""
+        name = hashlib.sha256(repr((row.point, row.digest)).encode()).hexdigest()[:16]
+        for column, directory, content in ("replay", REPLAYS, replay), ("samples", SKETCHES, sketches):
+            if content is not None:
+                write_file(self._folder / directory / f"{name}.json", content)
+                row = msgspec.structs.replace(row, **{column: f"{directory}/{name}.json"})
         self._table.append([row])
         self.rows[row.point] = row
+
+    def sketches_of(self, row: Row) -> Sketches:
+        """Return the sketches of a row's samples.
+
+        Raises:
+            UsageError: their file is damaged.
+        """
+        path = self._folder / row.samples
+        try:
+            return msgspec.json.decode(path.read_bytes(), type=Sketches) if row.samples else {}
+        except (OSError, msgspec.MsgspecError) as error:
+            raise UsageError(f"cannot read {path}; delete it, and its point runs again") from error
 
     def sort(self) -> list[Row]:
         """Put the rows into the grid's order, which does not depend on which point finished first, and return them."""

@@ -10,7 +10,7 @@ import fcntl
 import io
 import os
 import warnings
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Generic, TypeVar
@@ -72,13 +72,37 @@ def write_file(path: Path, content: bytes) -> None:
                 unfinished.unlink()
 
 
-class Table(Generic[R]):
-    """The rows in one CSV file, whose columns are the fields of ``kind``. Only the holder of the lock may use it."""
+class Layout(Generic[R]):
+    """Converts between rows and cells. This class has one column for each field of ``kind``.
 
-    def __init__(self, path: Path, kind: type[R]) -> None:
-        self.path = path
+    Attributes:
+        required: the columns that every such table has.
+    """
+
+    def __init__(self, kind: type[R]) -> None:
         self._kind = kind
-        self._columns = kind.__struct_fields__
+        self.required: Sequence[str] = kind.__struct_fields__
+
+    def columns(self, rows: Sequence[R]) -> Sequence[str]:
+        """Return the columns that some rows need."""
+        return self.required
+
+    def cells(self, row: R) -> dict[str, Any]:
+        """Return a row's cells by their columns."""
+        return msgspec.structs.asdict(row)
+
+    def row(self, cells: Mapping[str, str]) -> R:
+        """Return the row that has these cells, none of which is empty. Raise ValueError if there is no such row."""
+        return msgspec.convert(cells, self._kind, strict=False)
+
+
+class Table(Generic[R]):
+    """The rows in one CSV file. Only the holder of the lock may use it."""
+
+    def __init__(self, path: Path, layout: Layout[R]) -> None:
+        self.path = path
+        self._layout = layout
+        self._columns: Sequence[str] = ()  # those of the file, once it has been read or written
 
     def load(self) -> list[R]:
         """Return the complete rows, and remove a last line that was cut off.
@@ -95,15 +119,11 @@ class Table(Generic[R]):
         if not content:
             return []
         whole, _, torn = content.rpartition(b"\n")
-        if not whole and torn == ",".join(self._columns).encode():  # an editor has removed the only line break
+        if not whole and torn == ",".join(self._layout.required).encode():  # an editor has removed the only line break
             self.replace([])
             return []
         header, *lines = whole.removeprefix(b"\xef\xbb\xbf").split(b"\n")
-        if header.replace(b'"', b"").rstrip(b"\r") != ",".join(self._columns).encode():
-            raise UsageError(
-                f"{self.path} does not have the columns of a sweep, in UTF-8 and separated by commas; "
-                "restore it, or choose another directory with --out"
-            )
+        self._columns = self._decode_header(header)
         rows = [self._decode(line, number) for number, line in enumerate(lines, 2) if line.strip(b"\r\t ,")]
         if torn:
             with _writing(self.path):
@@ -114,13 +134,16 @@ class Table(Generic[R]):
 
     def append(self, rows: Iterable[R]) -> None:
         """Add rows, and return once they are on the disk. If that fails, the file stays as it was."""
+        rows = [*rows]
         with _writing(self.path):
             if not self.path.exists() or not self.path.stat().st_size:
                 return self.replace(rows)
+            if not {*self._layout.columns(rows)} <= {*self._columns}:  # every line needs a cell for the new column
+                return self.replace([*self.load(), *rows])
             with self.path.open("ab", buffering=0) as file:
                 size = file.tell()
                 try:
-                    data = _encode(map(msgspec.structs.astuple, rows))
+                    data = self._encode_rows(rows, self._columns)
                     while data:
                         data = data[file.write(data) :]
                     os.fdatasync(file.fileno())
@@ -130,18 +153,38 @@ class Table(Generic[R]):
 
     def replace(self, rows: Iterable[R]) -> None:
         """Replace all rows at once."""
-        write_file(self.path, _encode([self._columns]) + _encode(map(msgspec.structs.astuple, rows)))
+        rows = [*rows]
+        columns = self._layout.columns(rows)
+        write_file(self.path, _encode([columns]) + self._encode_rows(rows, columns))
+        self._columns = columns
+
+    def _encode_rows(self, rows: Iterable[R], columns: Sequence[str]) -> bytes:
+        return _encode(map(cells.get, columns) for cells in map(self._layout.cells, rows))
+
+    def _decode_header(self, line: bytes) -> list[str]:
+        columns = []
+        with suppress(ValueError, csv.Error):
+            columns = _split(line)
+        # A column without a name is the index that pandas saves.
+        if not {*self._layout.required} <= {*columns} or len({*columns} - {""}) < len(columns):
+            raise UsageError(
+                f"{self.path} does not have the columns of a sweep, in UTF-8 and separated by commas; "
+                "restore it, or choose another directory with --out"
+            )
+        return columns
 
     def _decode(self, line: bytes, number: int) -> R:
         try:
-            cells = zip(self._columns, next(csv.reader([line.decode()], strict=True)), strict=True)
-            return msgspec.convert(
-                {name: cell.removeprefix("'") for name, cell in cells if cell}, self._kind, strict=False
-            )
+            cells = zip(self._columns, _split(line), strict=True)
+            return self._layout.row({name: cell for name, cell in cells if cell})
         except (ValueError, csv.Error, msgspec.ValidationError) as error:
             raise UsageError(
                 f"line {number} of {self.path} is damaged; delete that line, and its point runs again"
             ) from error
+
+
+def _split(line: bytes) -> list[str]:
+    return [cell.removeprefix("'") for cell in next(csv.reader([line.decode()], strict=True))]
 
 
 def _encode(rows: Iterable[Iterable[Any]]) -> bytes:
@@ -150,11 +193,15 @@ def _encode(rows: Iterable[Iterable[Any]]) -> bytes:
     return text.getvalue().encode()
 
 
+def on_one_line(text: str) -> str:
+    """Return text as the table saves it, with an escape sequence for each character that is not printable."""
+    return text if text.isprintable() else "".join(each if each.isprintable() else repr(each)[1:-1] for each in text)
+
+
 def _as_text(cell: Any) -> Any:
     if not isinstance(cell, str):
         return cell
-    if not cell.isprintable():  # a row must stay one line
-        cell = "".join(each if each.isprintable() else repr(each)[1:-1] for each in cell)
+    cell = on_one_line(cell)
     return f"'{cell}" if cell.startswith(FORMULA_STARTS) or cell in MISSING_VALUES else cell
 
 

@@ -32,7 +32,7 @@ def _facts(result: SweepResult) -> Iterator[tuple[str, str]]:
         remedy = "; the same command runs the lost points again" if verdict == LOST else ""
         yield verdict, f"{example}{reason}{remedy}"
     if result.untested:
-        yield "untested", f"{list_briefly(result.untested, '; ')}; choose other sizes or fractions"
+        yield "untested", f"{list_briefly(result.untested, '; ')}; choose other values, or earlier faults"
     yield "table", shlex.quote(result.table)
     yield "page", shlex.quote(result.page)
     if names := dict.fromkeys(Path(figure).stem for figure in result.figures):

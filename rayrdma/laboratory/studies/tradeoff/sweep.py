@@ -37,7 +37,7 @@ from rayrdma.laboratory.results.plots import encode
 from rayrdma.laboratory.simulator.batch.shard import ASYNCHRONOUS, COMMON, SYNCHRONOUS
 from rayrdma.laboratory.studies.scale.run import ScaleConfig, run_scale
 from rayrdma.laboratory.studies.sweep.pools import Countdown, Progress, local_pool, run_all
-from rayrdma.laboratory.studies.sweep.table import FolderInUse, Table, locked_folder
+from rayrdma.laboratory.studies.sweep.table import FolderInUse, Layout, Table, locked_folder
 from rayrdma.model.errors import UsageError
 from rayrdma.model.protocol import Protocol
 from rayrdma.protocols.hybrid_ben_or import HybridBenOr
@@ -210,7 +210,7 @@ def _unfinished_points(storage: Path | str | None, *arguments: object) -> Iterat
         yield None
         return
     name = hashlib.sha256(repr((VERSION, arguments)).encode()).hexdigest()[:12]
-    table = Table(Path(storage, "tradeoff", f"unfinished-{name}", "points.csv"), SavedPoint)
+    table = Table(Path(storage, "tradeoff", f"unfinished-{name}", "points.csv"), Layout(SavedPoint))
     with ExitStack() as stack:
         try:
             stack.enter_context(locked_folder(table.path.parent))

@@ -1,12 +1,12 @@
 import pytest
 
-from rayrdma.laboratory.studies.sweep.drawing import Artist
+from rayrdma.laboratory.studies.sweep import page
 
 
 @pytest.fixture
 def undrawn(monkeypatch):
     """The figures take longer than a small sweep."""
-    monkeypatch.setattr(Artist, "figures", lambda self: iter(()))
+    monkeypatch.setattr(page, "draw_figures", lambda view, load: ())
 
 
 @pytest.fixture(autouse=True)

@@ -7,8 +7,10 @@ import matplotlib
 import pytest
 from scipy.stats import binomtest
 
+from rayrdma import Sweep
+from rayrdma.laboratory.studies.sweep.canvas import PRINT_STYLE
 from rayrdma.laboratory.studies.sweep.curves import deciding_shares, measured_rows, wilson_interval
-from rayrdma.laboratory.studies.sweep.drawing import PRINT_STYLE, Artist
+from rayrdma.laboratory.studies.sweep.drawing import Artist
 from rayrdma.laboratory.studies.sweep.page import write_report
 from rayrdma.laboratory.studies.sweep.pools import Countdown
 from rayrdma.laboratory.studies.sweep.rows import Row
@@ -102,7 +104,8 @@ def test_the_files_are_whole_and_the_page_needs_nothing_else(series, tmp_path):
     names = [f"_{Formula.name}", *(f"protocol-{number}" for number in range(1, series))]
     rows = [row(protocol=name, n=n, delays=n, messages=n - 10) for name in names for n in (10, 1000)]
     (tmp_path / "sweep-signatures.pdf").touch()
-    page, files = write_report(tmp_path, rows)
+    grid = Sweep([type("Named", (Formula,), {"name": name}) for name in names], processes=[10, 1000])._grid
+    page, files = write_report(tmp_path, rows, grid, lambda row: {})
     assert {*tmp_path.iterdir()} == {page, *files}
     for file in files:
         if file.suffix == ".svg":

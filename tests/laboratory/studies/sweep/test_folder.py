@@ -11,7 +11,7 @@ import pandas
 import pytest
 
 from rayrdma import EnvironmentProblem, Sweep, UsageError
-from rayrdma.laboratory.studies.sweep.drawing import Artist
+from rayrdma.laboratory.studies.sweep import page
 from rayrdma.laboratory.studies.sweep.table import locked_folder
 from tests.actors.leftovers import wait_for
 from tests.cli.command import run_alone, started
@@ -26,7 +26,7 @@ def sweep(protocol="paxos", **options):
 @pytest.fixture(scope="module")
 def finished(tmp_path_factory):
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Artist, "figures", lambda self: iter(()))
+        patch.setattr(page, "draw_figures", lambda view, load: ())
         return Path(sweep().run(tmp_path_factory.mktemp("finished")).table)
 
 

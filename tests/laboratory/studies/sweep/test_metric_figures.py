@@ -1,0 +1,116 @@
+"""The figures of metrics and samples show the runs' numbers, and none is drawn that says nothing."""
+
+from pathlib import Path
+
+import matplotlib
+import pytest
+
+from rayrdma import KeyValueStore, Request, Service, Sweep
+from rayrdma.laboratory.studies.sweep import page
+from rayrdma.laboratory.studies.sweep.canvas import PRINT_STYLE
+from rayrdma.laboratory.studies.sweep.page import draw_figures
+from tests.laboratory.results.pages import Page
+from tests.laboratory.studies.sweep.measured import Awkward, Checked, Fragile, Pinger
+from tests.laboratory.studies.sweep.test_figures import curves
+
+
+class Single(Service):
+    name = "single"
+    needs_memories = elects = False
+
+    async def serve(self):
+        store = KeyValueStore()
+        while True:
+            _, request = await self.process.receive(Request)
+            self.reply(request, store.apply(request))
+
+
+@pytest.fixture
+def draw(tmp_path, monkeypatch):
+    """Run a sweep, and return its figures by name without writing them."""
+    figures = {}
+
+    def keep(view, load):
+        with matplotlib.rc_context(PRINT_STYLE):
+            figures.update((name, figure) for name, _, figure in draw_figures(view, load))
+        return ()
+
+    def run(*protocols, **options):
+        figures.clear()
+        Sweep(protocols, **{"processes": [2], "jobs": 1} | options).run(tmp_path)
+        return figures
+
+    monkeypatch.setattr(page, "draw_figures", keep)
+    return run
+
+
+def caption(figure):
+    return figure.subfigs[1].texts[0].get_text().replace("\n", " ")
+
+
+def legend(figure):
+    return [text.get_text() for text in figure.subfigs[1].legends[0].texts]
+
+
+def test_a_metric_is_drawn_against_the_first_axis_and_runs_of_other_values_are_never_pooled(draw):
+    figures = draw(Pinger, vary={"k": [3, 1], "latency": ["20us", 2]}, processes=[2, 3])
+    assert [*figures] == [
+        *("metric-doubled", "cdf-delay_ms", "timeline-delay_ms", "cdf-value", "timeline-value"),
+        *("messages", "message-bytes"),
+    ]
+    figure = figures["metric-doubled"]
+    assert [axes.get_title("left") for axes in figure.axes] == ["n = 2", "n = 3"]
+    assert legend(figure) == ["latency = 20 µs", "latency = 2 ms"]
+    assert curves(figure.axes[0]) == [[(1, 2), (3, 6)]] * 2
+    assert (figure.axes[0].get_xlabel(), figure.axes[0].get_ylabel()) == ("k", "Doubled")
+    assert curves(figures["messages"].axes[1])[0] == [(1, 10), (3, 10)]
+    assert figures["cdf-delay_ms"].axes[-1].get_xlabel() == "Delay (ms)"
+    assert all("The links' costs are a model" in caption(figure) for figure in figures.values())
+
+
+def test_each_protocol_has_a_curve_and_the_caption_counts_the_runs_that_are_left_out(draw):
+    figure = draw(Pinger, Checked, vary={"k": [1, 2, 3]})["metric-doubled"]
+    assert legend(figure) == ["pinger", "checked"]
+    assert curves(figure.axes[0]) == [[(1, 2), (2, 4), (3, 6)], [(1, 2), (3, 6)]]
+    assert "Runs left out: 1 violated" in caption(figure)
+    assert "model" not in caption(figure)
+
+
+def test_a_timeline_marks_the_faults_and_is_drawn_again_from_the_saved_rows(draw):
+    for _ in range(2):
+        figures = draw(Pinger, crash="p0@15ms-35ms:down", duration=50)
+        assert [*figures] == ["timeline-delay_ms", "timeline-value"]  # there is one point, and each value is constant
+        (axes,) = figures["timeline-value"].axes
+        assert [text.get_text() for text in axes.texts] == ["p0 down"]
+        assert [(x, y) for x, y in curves(axes)[0][::2] if y] == [(1, 1000), (11, 1000), (41, 1000)]
+        assert "Faults: crash p0@15ms-35ms:down" in caption(figures["timeline-value"])
+
+
+def test_a_metric_without_any_value_has_no_figure(draw):
+    assert "metric-fragile" not in draw(Fragile, vary={"k": [2, 3]})
+
+
+def test_decisions_are_drawn_against_the_axis(draw):
+    figures = draw("paxos", processes=[3], vary={"latency": [1, 5]})
+    assert [*figures][:2] == ["decided", "time"]
+    assert curves(figures["decided"].axes[0]) == [[(1, 1), (5, 1)]]
+    assert figures["decided"].axes[0].get_xlabel() == "One-way latency (ms)"
+
+
+def test_a_service_has_its_latency_against_its_throughput(draw):
+    figure = draw(Single, processes=[1], vary={"clients": [1, 4]}, links="latency=250us", duration=50.1)
+    median, tail = figure["throughput-latency"].axes
+    assert (median.get_xlabel(), median.get_ylabel()) == ("Throughput (requests/s)", "Latency (µs)")
+    for axes in median, tail:
+        (curve,) = curves(axes)
+        assert [*curve[0], *curve[1]] == pytest.approx([2000, 500, 8000, 500], rel=0.02)
+        assert {text.get_text() for text in axes.texts} == {"1", "4"}
+
+
+@pytest.mark.slow
+def test_any_name_gives_files_and_a_safe_page_and_old_figures_are_removed(tmp_path):
+    (tmp_path / "sweep-metric-gone.svg").touch()
+    result = Sweep([Awkward], processes=[2], vary={"label": ["$x^$", "<i>"]}, jobs=1).run(tmp_path)
+    assert {*map(str, tmp_path.glob("sweep-*"))} == {*result.figures}
+    assert sum("sweep-metric-" in name for name in result.figures) == 2 * 8
+    assert {"b", "i"}.isdisjoint(Page(Path(result.page).read_text()).tags)
