@@ -17,7 +17,7 @@ on the causal path that led to it.
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from heapq import heappop
 from typing import Any
@@ -57,7 +57,7 @@ from .omega import SimulatedOmega
 from .process import ByzantineProcess, Engine, SimulatedProcess
 from .schedule import Constant, Schedule
 from .watches import Watches, Watching
-from .world import DELIVERY, EFFECT, END, FAULT, RESOLUTION, World
+from .world import DELIVERY, EFFECT, END, FAULT, RESOLUTION, Entry, World
 
 MIN_EVENTS_AFTER_FINISH = 100
 """Processes that answer each other for ever get this many events after all have finished, and as many as before."""
@@ -215,7 +215,7 @@ class Kernel(Engine):
         test_every = 1 if n <= MAX_CLOSELY_WATCHED_PROCESSES else n - n % BATCH_EVENTS
         batch = min(test_every, BATCH_EVENTS) if until_finished else BATCH_EVENTS
         stop_at, is_lingering = event_limit, False
-        while self._keys and (events := self.events) < event_limit and not self.is_time_up:
+        while (self._next or self._keys) and (events := self.events) < event_limit and not self.is_time_up:
             if until_finished and events % test_every == 0:
                 # Both tests visit all processes only when they end their phase of the round.
                 were_finished = is_lingering or self.all_finished()
@@ -234,14 +234,17 @@ class Kernel(Engine):
 
     def _handle_events(self, count: int) -> int:
         """Handle the next ``count`` events, or as many as there are, and return their number."""
-        keys, queues, shared_state = self._keys, self._queues, self.shared_state
+        keys, queues, following, shared_state = self._keys, self._queues, self._next, self.shared_state
         for handled in range(count):
-            if not keys:
-                return handled
             if shared_state.is_sampling:
                 shared_state.sample()
-            queue = queues[keys[0]]
-            if type(queue) is tuple:  # a lone event
+            if following and (not keys or following[0][0] < keys[0]):
+                key, _, handler, argument = following.popleft()
+            elif not keys:
+                return handled
+            elif following and following[0][0] == keys[0] and following[0] < self._first_in_calendar():
+                key, _, handler, argument = following.popleft()  # it has the same key, but is older
+            elif type(queue := queues[keys[0]]) is tuple:  # a lone event
                 key, _, handler, argument = queue
                 del queues[heappop(keys)]
             else:
@@ -254,6 +257,10 @@ class Kernel(Engine):
             except _TimeIsUp:
                 return handled + 1
         return count
+
+    def _first_in_calendar(self) -> Entry:
+        queue = self._queues[self._keys[0]]
+        return queue[0] if isinstance(queue, deque) else queue
 
     def _end_duration(self, _: None) -> None:
         self.is_time_up = True
@@ -313,13 +320,14 @@ class Kernel(Engine):
         for process in self.processes:
             process.discard()
         self.processes, self.memories, self._protocols, self._started, self._queues = [], [], [], {}, {}
+        self._next.clear()
         self.trace = self._timers = self._watches = None
         del self._omega, self._faults, self._legs, self.transmit
 
     @property
     def quiescent(self) -> bool:
         """Whether no event is pending, so that nothing more can happen."""
-        return not self._keys
+        return not (self._keys or self._next)
 
     def undecided(self) -> list[SimulatedProcess]:
         """Return the live, correct processes that have not finished."""
@@ -585,8 +593,11 @@ class Kernel(Engine):
         if self._faults.at_memories and not self._faults.response_arrives(operation):
             return
         self.sequence += 1
-        due = self.base + self.fixed_delay if self.fixed_delay else self._legs.response(operation, response)
-        self.push((due + DELIVERY, self.sequence, self._on_response, (operation, response)))
+        if self.fixed_delay:
+            push, due = self.push_next, self.base + self.fixed_delay
+        else:
+            push, due = self.push, self._legs.response(operation, response)
+        push((due + DELIVERY, self.sequence, self._on_response, (operation, response)))
 
     def _response(self, answered: tuple[Operation, Any]) -> None:
         operation, response = answered

@@ -157,7 +157,8 @@ class SimulatedProcess(Process):
         self.sent_bytes += kernel.last_message_bytes
         kernel.sequence = sequence = kernel.sequence + 1
         if delay := kernel.fixed_delay:
-            kernel.push((kernel.base + delay + DELIVERY, sequence, kernel.on_delivery, (self.id, to, message, depth)))
+            key = kernel.base + delay + DELIVERY
+            kernel.push_next((key, sequence, kernel.on_delivery, (self.id, to, message, depth)))
         else:
             kernel.transmit((self.id, to, message, depth), kernel.last_message_bytes)
         if self.crash_triggers:

@@ -86,7 +86,7 @@ class Stepper(Kernel):
             self.fixed_delay = self.span(1)
         # A chooser may pick any event, so they all wait in one heap instead of the calendar.
         self._heap = sorted(self._calendar_entries())
-        self.push = partial(heappush, self._heap)
+        self.push = self.push_next = partial(heappush, self._heap)
 
     @property
     def quiescent(self) -> bool:

@@ -51,7 +51,8 @@ class VirtualClock:
     """The virtual time and the pending events of one run.
 
     The events wait in a *calendar*, which has a first-in, first-out queue for each key, and a heap of those keys. That
-    is the order of a heap of entries, but an event costs the same however many are pending.
+    is the order of a heap of entries, but an event costs the same however many are pending. The most common
+    events, deliveries after one delay, are created in the order in which they are due, and wait in a plain queue.
 
     Attributes:
         world: the state that this run shares with earlier and later instances.
@@ -60,10 +61,11 @@ class VirtualClock:
         trace: the recorded events that nobody has taken away, or None if tracing is off.
         sequence: the sequence number of the latest event.
         push: adds a pending event.
+        push_next: does that for a delivery or response that is due in exactly one delay.
     """
 
     # Use slots, because CPython's lookups are slow on an object with more than 30 entries in its __dict__.
-    __slots__ = ("_keys", "_queues", "base", "push", "resolution", "sequence", "trace", "world")
+    __slots__ = ("_keys", "_next", "_queues", "base", "push", "push_next", "resolution", "sequence", "trace", "world")
 
     def __init__(self, world: World, trace: bool, resolution: int) -> None:
         self.world = world
@@ -75,6 +77,8 @@ class VirtualClock:
         self._queues: dict[int, Entry | deque[Entry]] = {}
         self._keys: list[int] = []
         self.push: Callable[[Entry], None] = self._enqueue
+        self._next: deque[Entry] = deque()
+        self.push_next: Callable[[Entry], None] = self._next.append
 
     @property
     def now(self) -> float:
@@ -102,7 +106,8 @@ class VirtualClock:
             self._queues[entry[0]] = deque((queue, entry))
 
     def _calendar_entries(self) -> Iterator[Entry]:
-        """Yield the events in the calendar, in no particular order."""
+        """Yield the pending events, in no particular order."""
+        yield from self._next
         for queue in self._queues.values():
             yield from queue if isinstance(queue, deque) else (queue,)
 
