@@ -31,6 +31,7 @@ class LinkModel:
     def __init__(self, links: Links, seed: str) -> None:
         self.links = links
         self._sites = links.latency if isinstance(links.latency, Sites) else None
+        self._site_count = 1 if self._sites is None else self._sites.count
         self._latency = cast("float", links.latency) if self._sites is None else self._sites.largest
         self._jitter, self._loss, self._cpu = cast("tuple[float, ...]", (links.jitter, links.loss, links.cpu))
         self._time_per_byte = 0.0 if links.bandwidth is None else 1 / cast("float", links.bandwidth)
@@ -39,13 +40,13 @@ class LinkModel:
         self._random = Random(f"{seed}/links").random
         self._cpu_free_at: defaultdict[int, float] = defaultdict(float)
         self._line_free_at: defaultdict[int, float] = defaultdict(float)
-        self._last_arrivals: dict[tuple[int, int], float] = {}
+        self._last_arrivals: defaultdict[int, dict[int, float]] = defaultdict(dict)  # by sender and receiver
 
     def latency(self, one: int, other: int) -> float:
         """Return the time from the site of one process or memory to that of another, without jitter."""
         if (sites := self._sites) is None:
             return self._latency
-        return sites.between(one % sites.count, other % sites.count)
+        return sites.between(one % self._site_count, other % self._site_count)
 
     def send(self, sender: int, to: int, size: int, now: float, extra: float = 0.0) -> float | None:
         """Return when a message arrives, or None if it is lost. ``extra`` is what a schedule or partition adds."""
@@ -57,7 +58,9 @@ class LinkModel:
                 return None
         now += extra
         if self._is_ordered:
-            now = self._last_arrivals[sender, to] = max(now, self._last_arrivals.get((sender, to), now))
+            last_arrivals = self._last_arrivals[sender]
+            last = last_arrivals.get(to, now)
+            now = last_arrivals[to] = last if last > now else now
         return now
 
     def receive(self, process: int, now: float) -> float:
