@@ -58,6 +58,7 @@ class FaultInjector:
         self._memories: dict[int, list[tuple[After, Crash]]] = {}  # the crash triggers of each memory
         self._losses = {(fault.process, fault.memory): fault for fault in faults if isinstance(fault, LostCompletion)}
         self.skews = {fault.process: fault for fault in faults if isinstance(fault, ClockSkew)}
+        self._fast_until: dict[int, float] = {}
         for number in self._world.dead_processes:
             processes[number].crashed = True
         for fault in faults:
@@ -192,7 +193,8 @@ class FaultInjector:
     def skewed_time(self, process: int, start: float) -> float:
         """Return how far the clock of a process that has a clock skew has advanced since the time ``start``."""
         skew, now = self.skews[process], self._timeline.now
-        return now - start + (skew.rate - 1) * max(0, min(now, skew.until) - start)
+        until = self._fast_until.get(process, skew.until)
+        return now - start + (skew.rate - 1) * max(0, min(now, until) - start)
 
     def skewed_duration(self, process: int, duration: float) -> float:
         """Return how long a timer of ``duration`` takes in virtual time at a process that has a clock skew."""
@@ -200,6 +202,9 @@ class FaultInjector:
         if self._timeline.now >= skew.until:
             return duration
         self._world.struck.add(skew)
+        if skew.rate > 1:  # the clock stays fast until this timer is due, or it would show that the sleep ended early
+            due = self._timeline.now + duration / skew.rate
+            self._fast_until[process] = max(due, self._fast_until.get(process, skew.until))
         return duration / skew.rate
 
 
