@@ -41,7 +41,7 @@ from rayrdma.protocols.mm_robust_paxos import MMRobustPaxos
 
 from .case import Case, CaseResult
 from .choosers import AdversarialPrefix, LateTimers, PartitionChooser, RandomWalk
-from .reigns import ReignChooser, draw_reigns, elections
+from .reigns import ReignChooser, draw_reigns, elections, with_clients
 from .views import ViewChooser, common_case
 
 STRATEGIES = ("swarm", "random")
@@ -305,18 +305,16 @@ def _draw_without_links(
     match how:
         case "reigns":
             drawn = draw_reigns(rng, n, memories)
+            if protocol.clients:
+                drawn = [with_clients(rng, reign, range(n, shape.n)) for reign in drawn]
             named = tuple(elections(rng, drawn, n)) if protocol.elects else ()
             case = replace(case, leaderships=named, stabilises=len(drawn) + case.stabilises)
             if not protocol.byzantine and rng.random() < FAULT_FREE_REIGNS_PROBABILITY:
                 victim, count = rng.randrange(n), rng.randint(1, 2) if "restart" in enabled else 0
                 restarts = tuple(Restart(victim, rng.randint(1, len(drawn))) for _ in range(count))
                 case = replace(case, scenario=replace(scenario, faults=restarts))
-            return Draw(
-                case,
-                ReignChooser(drawn, random.Random(f"again/{seed}").random() < REPEATED_STEPS_PROBABILITY),
-                None,
-                enabled,
-            )
+            again = bool(protocol.clients) or random.Random(f"again/{seed}").random() < REPEATED_STEPS_PROBABILITY
+            return Draw(case, ReignChooser(drawn, again), None, enabled)
         case "views":
             faults = tuple(_faults_for_views(rng, scenario, enabled))
             views = ViewChooser(f"views/{seed}", shape.n, shape.n - tolerance.processes, common_case(protocol, shape.n))

@@ -15,7 +15,7 @@ from __future__ import annotations
 import random
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from rayrdma.laboratory.simulator.schedule import OmegaOutput
 from rayrdma.laboratory.simulator.stepper import Entry
@@ -50,6 +50,7 @@ class Reign:
         steps: the number of the leader's step at which it is cut off.
         last: the processes and memories that the final step still reaches.
         late: whether traffic of other processes that is left over from earlier reigns is delivered too.
+        clients: the clients among ``side``. Their timers fire too, so that their retries find the leader.
     """
 
     leader: int
@@ -57,6 +58,7 @@ class Reign:
     steps: int
     last: frozenset[str]
     late: bool
+    clients: frozenset[int] = frozenset()
 
 
 def draw_reigns(rng: random.Random, n: int, memories: int) -> list[Reign]:
@@ -75,6 +77,16 @@ def draw_reigns(rng: random.Random, n: int, memories: int) -> list[Reign]:
         steps = UNLIMITED_STEPS if number == count else rng.choice((1, 2, 2, 3, 3, 4, UNLIMITED_STEPS))
         drawn.append(Reign(leader, frozenset(side), steps, frozenset(last), rng.random() < late))
     return drawn
+
+
+def with_clients(rng: random.Random, reign: Reign, clients: Sequence[int]) -> Reign:
+    """Let some of the clients take part in a reign. The others still believe in an earlier leader afterwards.
+
+    The reign also gets more steps, because a leader serves requests only after those of its election.
+    """
+    chosen = frozenset(rng.sample(clients, rng.choice((0, 1, 1, len(clients)))))
+    side = reign.side | {f"p{client}" for client in chosen}
+    return replace(reign, side=side, steps=min(UNLIMITED_STEPS, reign.steps + rng.randrange(6)), clients=chosen)
 
 
 def _sample_parties(rng: random.Random, parties: Sequence[str], enough: int) -> Sequence[str]:
@@ -182,7 +194,7 @@ class ReignChooser:
                 if entry[0] >> 2 == self._time:
                     return position
             elif kind == TIMER:
-                if timer is None and process == reign.leader and not ends:
+                if timer is None and (process == reign.leader or process in reign.clients) and not ends:
                     timer = position
             elif kind == CHANGED and not ends and f"p{process}" in reign.side:
                 return position
