@@ -76,6 +76,10 @@ class ProtocolError(RayrdmaError, RuntimeError):
     exit_code = 65
 
 
+class NoTime(ProtocolError):
+    """A protocol read its clock in a run that has none. A search must not take this for a bug that it has found."""
+
+
 class NotGivingWay(RayrdmaError, RuntimeError):
     """One step of a protocol ran too long without yielding, and was interrupted. Exit code 65.
 

@@ -24,7 +24,7 @@ from typing import Any
 from rayrdma.model.cached import cached_property
 
 from .boundary import Boundary
-from .errors import NoSuchRegister, ProtocolError
+from .errors import NoSuchRegister, NoTime, ProtocolError
 from .graph import Graph, reachable_memories
 from .inbox import MAX_SCANNED_ARRIVALS, MAX_SCANNED_RECEIVES, Arrival, IndexedArrivals, IndexedReceives
 from .operations import (
@@ -366,7 +366,7 @@ class Process(WaitContext):
             ProtocolError: the run has no time, as in a play or an exhaustive search.
         """
         if not self._has_time():
-            raise ProtocolError(
+            raise NoTime(
                 f"p{self.id} calls now(), but a play, an exhaustive search and a process that others repeat have no "
                 f"time; use `rayrdma run`, or explore with the default strategy ({caller_location()})"
             )

@@ -39,7 +39,7 @@ from rayrdma.laboratory.simulator.schedule import OmegaOutput, Schedule
 from rayrdma.laboratory.simulator.stepper import Chooser, ReplayChoices, ScriptedOmega, Stepper, choose_first
 from rayrdma.laboratory.simulator.watchdog import Watchdog
 from rayrdma.model.consensus import CONSENSUS
-from rayrdma.model.errors import ProtocolError, RayrdmaError, ValueTooLarge
+from rayrdma.model.errors import NoTime, ProtocolError, RayrdmaError, ValueTooLarge
 from rayrdma.model.protocol import Protocol, tolerated_failures
 from rayrdma.model.shared_state import SharesState
 from rayrdma.model.trace import Event, Lost
@@ -171,6 +171,7 @@ class Case:
             loses: picks the messages that are lost. None means those in ``lost``.
         Raises:
             OutOfTime: the deadline has passed. The run has not been checked.
+            NoTime: a process has read its clock, but the case has no time.
         """
         schedule = by or ScriptedOmega(self.leaderships, self.stabilises, self.delays)
         kind = _ServiceStepper if ends_with_clients(self.scenario.protocol) else _TimedStepper
@@ -200,6 +201,8 @@ class Case:
         except BehaviourMisfit as error:
             wrong, misfit = [], error
         except (ProtocolError, ValueTooLarge) as error:
+            if isinstance(error, NoTime) and not self.has_time:
+                raise
             is_own_check = isinstance(error, CheckFailed) and declared_checks(self.scenario.protocol)
             if is_own_check or isinstance(error, BehaviourFailed):
                 failure = error

@@ -12,6 +12,7 @@ from collections.abc import Callable, Container, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 
+from rayrdma.laboratory.checks.ending import ends_with_clients
 from rayrdma.laboratory.checks.observation import Violation
 from rayrdma.laboratory.inputs.event_limit import EVENT_LIMIT
 from rayrdma.laboratory.links import Links
@@ -59,6 +60,8 @@ class Finding:
 
     @classmethod
     def of(cls, case: Case, course: CaseResult) -> Finding:
+        if ends_with_clients(case.scenario.protocol):  # a replay has only this limit to stop where the run did
+            case = replace(case, events=len(course.numbers))
         if course.lost != case.lost:
             case = replace(case, lost=course.lost)
         return cls(case, course.choices, course.wrong, len(course.numbers))

@@ -49,7 +49,7 @@ from rayrdma.laboratory.inputs.reference import parse_byzantine, reference_to, r
 from rayrdma.laboratory.inputs.scenario import Scenario, check_size
 from rayrdma.laboratory.simulator.schedule import OmegaOutput
 from rayrdma.laboratory.simulator.stepper import Entry, ReplayChoices
-from rayrdma.model.errors import UsageError
+from rayrdma.model.errors import NoTime, UsageError
 from rayrdma.model.graph import Graph, complete, graph_from_edges
 from rayrdma.model.operations import OPERATION_NAMES
 from rayrdma.model.protocol import Protocol
@@ -297,15 +297,8 @@ def first_leaders(leaderships: Sequence[OmegaOutput], n: int) -> list[int]:
 def _reproduces(text: str, finding: Finding) -> bool:
     """Return whether the play in ``text`` violates a check that ``finding`` violates."""
     try:
-        play = read_play(text, finding.case.scenario.protocol)
-        course = play.run()
-        # The refusal of `now()` is an error of the protocol too, but not the one that was found.
-        if (
-            course.observation is None
-            and replace(play, case=replace(play.case, has_time=True)).run().wrong != course.wrong
-        ):
-            return False
-    except UsageError:
+        course = read_play(text, finding.case.scenario.protocol).run()
+    except (UsageError, NoTime):
         return False
     return not {violation.check for violation in course.wrong}.isdisjoint(wrong.check for wrong in finding.wrong)
 

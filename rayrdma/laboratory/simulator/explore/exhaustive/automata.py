@@ -14,7 +14,7 @@ from rayrdma.laboratory.faults.behaviour import CollusionPlan
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.laboratory.simulator.watchdog import runs_protocol_steps
 from rayrdma.model.equality import value_key
-from rayrdma.model.errors import ProtocolError
+from rayrdma.model.errors import NoTime, ProtocolError
 from rayrdma.model.memory import Memory
 from rayrdma.model.operations import READ_KINDS, Kind
 from rayrdma.model.outcomes import NAK
@@ -170,6 +170,8 @@ class ProcessAutomaton:
         error = ""
         try:
             main = self._apply(process, what) or main
+        except NoTime:
+            raise
         except ProtocolError as wrong:
             error = str(wrong)
         vocabulary = self._vocabulary
