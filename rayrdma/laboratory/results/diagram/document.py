@@ -74,7 +74,7 @@ def page(
         _quorums(deciding, roots, both) if deciding or observation.protocol.decides else "",
         *(f"<p>{escape_text(text)}</p>" for text in _caveats(observation, layout, idle_reads, corrected)),
         markup.wrap_diagram(f'<div class="spacetime">{draw_names(layout, both)}{draw_run(layout)}</div>', walk),
-        _legend(trace.has_effects, violation is not None),
+        _legend(trace.has_effects, layout),
         f'<div id="tip"></div>\n<script>{SCRIPT}{markup.SCRIPT}</script>',
     ]
     return html.page(title, parts, DIAGRAM_CSS + markup.WALK_CSS)
@@ -101,12 +101,13 @@ def _head(observation: Observation, verdict: str, reason: str, faults: Sequence[
     )
     more = len(observation.inputs) - MAX_SUMMARY_ITEMS
     proposed = "" if clients else f" Proposed: {escape_text(inputs + (f' and {more} more' if more > 0 else ''))}."
+    links = "" if observation.links is None else f" Links: {escape_text(str(observation.links))}."
     which = f" of the last of {rounds:,} rounds" if rounds > 1 else ""
     outcome = f'<p class="verdict{" bad" if verdict == VIOLATED else ""}">{escape_text(f"{verdict}: {reason}")}</p>'
     return (
         f"<header><h1>{escape_text(observation.protocol.name)}<small>space-time diagram{which}</small></h1>"
         f'<p class="lead">{format_party_counts(observation.n, clients, observation.memories)}.{proposed} '
-        f"Faults: {escape_text(list_faults(faults, '; ') or 'none')}.</p>{outcome if verdict else ''}</header>"
+        f"Faults: {escape_text(list_faults(faults, '; ') or 'none')}.{links}</p>{outcome if verdict else ''}</header>"
     )
 
 
@@ -168,11 +169,13 @@ def _caveats(
             "A live run: the events are in an order in which they could have happened, and their times are "
             "approximate. Gaps in time are drawn on a logarithmic scale."
         )
+    if layout.unit == "ms":
+        yield "Gaps in time are drawn on a logarithmic scale."
     if observation.memories and not any(map(has_dynamic_permission, observation.regions)):
         yield "No region of this protocol can change its permission, so memories have no bands."
 
 
-def _legend(has_effects: bool, has_violation: bool) -> str:
+def _legend(has_effects: bool, layout: Layout) -> str:
     """Return the legend, which explains the diagram's symbols."""
 
     def mark(kind: str, y: float = 12) -> str:
@@ -206,7 +209,11 @@ def _legend(has_effects: bool, has_violation: bool) -> str:
     else:
         band = '<g class="band c0"><rect x="3" y="5" width="40" height="14"/></g>'
         signs.insert(4, (band, "who may write a region of a memory"))
-    if has_violation:
+    if any(mark.kind == "loss" for stroke in layout.strokes for mark in stroke.marks):
+        signs.append((mark("loss"), "the message is lost"))
+    if any(shade.is_down for shade in layout.shades):
+        signs.append(('<rect class="down" x="3" y="3" width="40" height="18"/>', "the process is down"))
+    if layout.violation is not None:
         signs.insert(0, (mark("violation"), "the violation first shows"))
     listed = "".join(
         f'<span class="c0"><svg viewBox="0 0 46 24" aria-hidden="true">{inside}</svg>{text}</span>'

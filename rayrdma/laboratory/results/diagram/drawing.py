@@ -91,7 +91,8 @@ def _axis(layout: Layout) -> Iterator[str]:
 
 def _shade(shade: Shade) -> str:
     width = max(4.0, shade.right - shade.left)
-    return element("rect", "paused", x=shade.left, y=shade.y - 14, width=width, height=28, data_at=shade.at)
+    kind = "down" if shade.is_down else "paused"
+    return element("rect", kind, x=shade.left, y=shade.y - 14, width=width, height=28, data_at=shade.at)
 
 
 def _violation(mark: Mark, height: float) -> str:
@@ -182,6 +183,8 @@ def draw_mark(mark: Mark) -> str:
             return circle("violation", 10)
         case "crash":
             return cross("crash", 8)
+        case "loss":
+            return cross("loss", 5)
         case "decision":
             return circle("decision", 7) + circle("bull", 3)
         case "leader":

@@ -17,18 +17,21 @@ from rayrdma.laboratory.results.diagram.formatting import format_target, format_
 from rayrdma.laboratory.results.diagram.permissions import PermissionChange
 from rayrdma.model.operations import COMPARE_AND_SWAP, OPERATION_NAMES, WRITE, Kind
 from rayrdma.model.trace import (
+    CameUp,
     Crashed,
     Decided,
     Delivered,
     Event,
     Issued,
     LeaderChanged,
+    Lost,
     Noted,
     Refused,
     Responded,
     Restarted,
     Sent,
     TookEffect,
+    WentDown,
 )
 
 FormatTime = Callable[[int], str]
@@ -65,13 +68,14 @@ class Exchange:
 
 @dataclass(slots=True)
 class Message:
-    """One message. ``sent`` and ``delivered`` are trace positions, or None if the trace lacks that event."""
+    """One message. ``sent``, ``delivered`` and ``lost`` are trace positions, or None if the trace lacks that event."""
 
     sender: int
     to: int
     message: Any
     sent: int | None
     delivered: int | None = None
+    lost: int | None = None
 
 
 def exchanges_of(trace: Sequence[Event]) -> list[Exchange]:
@@ -104,22 +108,36 @@ def exchanges_of(trace: Sequence[Event]) -> list[Exchange]:
 
 
 def messages_of(trace: Sequence[Event]) -> list[Message]:
-    """Return all messages in the trace, pairing each send with its delivery.
+    """Return all messages in the trace, pairing each send with its delivery or loss.
 
     Messages have no ids, so equal messages between the same two processes are paired in FIFO order. A duplicate
-    delivery becomes a `Message` whose ``sent`` is None.
+    delivery becomes a `Message` whose ``sent`` is None. A link loses a message when it is sent, so that loss belongs to
+    the latest send. A receiver that is down loses it on arrival, in the order of the deliveries.
     """
     ends: dict[tuple[int, int, str], tuple[list[int], list[int]]] = defaultdict(lambda: ([], []))
+    found: list[tuple[int, Message]] = []
+    down: set[int] = set()
     for position, event in enumerate(trace):
         if isinstance(event, Sent):
             ends[event.process, event.to, repr(event.message)][0].append(position)
         elif isinstance(event, Delivered):
             ends[event.sender, event.process, repr(event.message)][1].append(position)
-    found: list[tuple[int, Message]] = []
-    for (sender, to, _), (sent, delivered) in ends.items():
-        for left, arrived in zip_longest(sent, delivered):
+        elif isinstance(event, Lost):
+            sent, arrivals = ends[event.process, event.to, repr(event.message)]
+            follows_send = sent[-1:] == [position - 1] and trace[position - 1].time == event.time
+            if sent and (follows_send or event.to not in down):
+                found.append((sent[-1], Message(event.process, event.to, event.message, sent.pop(), lost=position)))
+            else:
+                arrivals.append(position)
+        elif isinstance(event, WentDown):
+            down.add(event.process)
+        elif isinstance(event, CameUp):
+            down.discard(event.process)
+    for (sender, to, _), (sent, arrivals) in ends.items():
+        for left, arrived in zip_longest(sent, arrivals):
             first: int = arrived if left is None else left
-            found.append((first, Message(sender, to, trace[first].message, left, arrived)))  # type: ignore[attr-defined]
+            end = (None, arrived) if arrived is not None and isinstance(trace[arrived], Lost) else (arrived, None)
+            found.append((first, Message(sender, to, trace[first].message, left, *end)))  # type: ignore[attr-defined]
     return [message for _, message in sorted(found, key=itemgetter(0))]
 
 
@@ -148,19 +166,25 @@ def describe_exchange(exchange: Exchange, when: FormatTime, change: PermissionCh
 
 
 def describe_message(message: Message, when: FormatTime) -> str:
-    """Return a message's tooltip: its content, and the times at which it was sent and delivered."""
+    """Return a message's tooltip: its content, and the times at which it was sent, and delivered or lost."""
     sent = "sent more than once" if message.sent is None else f"sent at {when(message.sent)}"
     got = "not delivered" if message.delivered is None else f"delivered at {when(message.delivered)}"
+    if message.lost is not None:
+        got = f"lost at {when(message.lost)}"
     return f"p{message.sender} → p{message.to}: {format_trace_value(message.message)}\n{sent}; {got}"
 
 
 def describe_party_event(event: Event) -> str:
-    """Describe a crash, restart, decision, leader change, note or refusal. Return an empty string for other events."""
+    """Describe a fault, decision, leader change, note or refusal. Return an empty string for other events."""
     match event:
         case Crashed():
             return f"{event.what[0]}{event.number} crashes"
         case Restarted():
             return f"p{event.process} restarts with {event.writes} writes"
+        case WentDown():
+            return f"p{event.process} goes down"
+        case CameUp():
+            return f"p{event.process} comes up"
         case Decided():
             slot = f" in slot {event.slot}" if event.slot else ""
             return f"p{event.process} decides {format_trace_value(event.value)}{slot}, {event.depth} delays deep"

@@ -11,6 +11,7 @@ from rayrdma.laboratory.results.diagram.formatting import format_parties, format
 from rayrdma.model.operations import READ_KINDS
 from rayrdma.model.outcomes import NAK
 from rayrdma.model.trace import (
+    CameUp,
     Crashed,
     Decided,
     Issued,
@@ -21,6 +22,7 @@ from rayrdma.model.trace import (
     Restarted,
     Sent,
     TookEffect,
+    WentDown,
 )
 
 from .shapes import LABEL_CHARACTER_PX, LABEL_ROW_OFFSETS_PX, PROCESS_LINE_OFFSET_PX, Label, Lane
@@ -91,6 +93,7 @@ def _steps(lane: Lane, timeline: Timeline, n: int) -> Iterator[LabelCandidate]:
 
 
 def _events(lane: Lane, timeline: Timeline) -> Iterator[LabelCandidate]:
+    restarts = {(party_of(event), event.time) for _, event in timeline.drawn if isinstance(event, Restarted)}
     for position, event in timeline.drawn:
         if party_of(event) != lane.party:
             continue
@@ -124,5 +127,9 @@ def _events(lane: Lane, timeline: Timeline) -> Iterator[LabelCandidate]:
                 )
             case Refused():
                 yield x, [f"refuses p{event.liar}"], position
+            case WentDown():
+                yield x, ["goes down", "down"], position
+            case CameUp() if (lane.party, event.time) not in restarts:
+                yield x - 6, ["comes up", "up"], position
             case Paused():
                 yield x - 6, ["paused"], position

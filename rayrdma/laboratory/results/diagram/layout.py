@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from dataclasses import replace
 
 from rayrdma.laboratory.checks.observation import Observation
 from rayrdma.laboratory.results.diagram.exchanges import (
@@ -27,7 +28,19 @@ from rayrdma.laboratory.results.diagram.permissions import (
 )
 from rayrdma.model.operations import CHANGE_PERMISSION, READ_KINDS
 from rayrdma.model.outcomes import NAK
-from rayrdma.model.trace import Crashed, Decided, Event, LeaderChanged, Noted, Paused, Refused, Restarted, Resumed
+from rayrdma.model.trace import (
+    CameUp,
+    Crashed,
+    Decided,
+    Event,
+    LeaderChanged,
+    Noted,
+    Paused,
+    Refused,
+    Restarted,
+    Resumed,
+    WentDown,
+)
 
 from .labels import first_fitting, labels_of, read_labels
 from .quorums import DecisionQuorum, Trace
@@ -60,6 +73,7 @@ OPEN_ARROW_GAP_PX, OPEN_ARROW_WIDTH_PX = 15, 40
 MARKS: dict[type[Event], str] = {
     Crashed: "crash",
     Restarted: "crash",
+    WentDown: "crash",
     Decided: "decision",
     LeaderChanged: "leader",
     Noted: "note",
@@ -82,7 +96,8 @@ def lay_out(
     The event at the trace position ``violation`` is marked. A long run is cropped to end shortly after that event,
     or else after the position ``focus``, or else after its last decision.
     """
-    timeline = build_timeline(trace.events, trace.live, focus if violation is None else violation)
+    has_latency = observation.links is not None and observation.links.latency != 1
+    timeline = build_timeline(trace.events, trace.live, focus if violation is None else violation, has_latency)
     first = timeline.drawn[0][0] if timeline.drawn else 0
     last = first + len(timeline.drawn)
     layout = Layout(timeline.width, 0, timeline.unit, first, last, len(trace.events), timeline.ticks, timeline.x)
@@ -92,7 +107,7 @@ def lay_out(
         layout.bands = _bands(observation, changed, timeline, layout.lanes)
     layout.strokes = _Strokes(trace, timeline, layout.lanes, changed).all(deciding)
     layout.marks = _marks(timeline, layout.lanes)
-    layout.shades = _shades(timeline, layout.lanes)
+    layout.shades = _shades(trace.events[:last], timeline, layout.lanes)
     if violation is not None:
         y = next(lane.y for lane in layout.lanes if lane.party == party_of(trace.events[violation]))
         layout.violation = Mark("violation", timeline.x[violation], y, -1, at=violation)
@@ -231,6 +246,8 @@ class _Strokes:
         return "read" if exchange.operation in READ_KINDS else "write"
 
     def _message_arrows(self, message: Message) -> Legs:
+        if message.lost is not None:
+            return self._lost_message_arrows(message, message.lost)
         start, end = self._x(message.sent), self._x(message.delivered)
         if start is end is None:
             return [], []
@@ -238,6 +255,20 @@ class _Strokes:
         if message.sender == message.to:
             return [], [Mark("self", end, y1, message.sender, at=message.delivered or 0)] if end is not None else []
         return self._during(self._leg("message", start, y1, end, y2), message.sent, message.delivered), []
+
+    def _lost_message_arrows(self, message: Message, lost: int) -> Legs:
+        """Return an arrow that ends in a cross: at a receiver that is down, or else short of the receiver."""
+        start, end = self._x(message.sent), self._x(lost)
+        if start is end is None:
+            return [], []
+        y1, y2 = self._y[f"p{message.sender}"], self._y[f"p{message.to}"]
+        is_on_link = end is None or message.sent == lost - 1 or end == start
+        arrows = self._during(self._leg("message", start, y1, None if is_on_link else end, y2), message.sent, lost)
+        for arrow in arrows:
+            arrow.open = True
+        return arrows, [
+            Mark("loss", arrow.x2, arrow.y2, message.sender, at=lost) for arrow in arrows if end is not None
+        ]
 
     def _during(self, arrows: list[Arrow], start: int | None, end: int | None) -> list[Arrow]:
         """Set the trace positions between which the arrows are in flight, and return the arrows."""
@@ -268,7 +299,8 @@ class _Strokes:
         return None if position is None else self._timeline.x.get(position)
 
     def _when(self, position: int) -> str:
-        return self._timeline.format_time(self._trace.events[position].time) + (" µs" if self._trace.live else "")
+        unit = " µs" if self._trace.live else " ms" if self._timeline.is_timed else ""
+        return self._timeline.format_time(self._trace.events[position].time) + unit
 
 
 def _marks(timeline: Timeline, lanes: Sequence[Lane]) -> list[Mark]:
@@ -282,14 +314,19 @@ def _marks(timeline: Timeline, lanes: Sequence[Lane]) -> list[Mark]:
     return marks
 
 
-def _shades(timeline: Timeline, lanes: Sequence[Lane]) -> list[Shade]:
-    paused: dict[int, int] = {}
-    shades = []
+def _shades(events: Sequence[Event], timeline: Timeline, lanes: Sequence[Lane]) -> list[Shade]:
+    """Return the pauses and downtimes that reach into the drawn part, with which ``events`` end."""
     of = {lane.number: lane for lane in lanes if lane.what == "process"}
-    for position, event in timeline.drawn:
-        if isinstance(event, Paused):
-            paused[event.process] = position
-        elif isinstance(event, Resumed):
-            lane, at = of[event.process], paused.pop(event.process, -1)
-            shades.append(Shade(event.process, timeline.x.get(at, lane.left), timeline.x[position], lane.y, at))
-    return shades + [Shade(id, timeline.x[at], of[id].right, of[id].y, at) for id, at in paused.items()]
+    ended: list[Shade] = []
+    lasting: dict[int, Shade] = {}
+    for position, event in enumerate(events):
+        if isinstance(event, Paused | WentDown) and (lane := of.get(event.process)):
+            left, at = (timeline.x[position], position) if position in timeline.x else (lane.left, -1)
+            lasting[event.process] = Shade(event.process, left, lane.right, lane.y, at, isinstance(event, WentDown))
+        elif isinstance(event, Resumed | CameUp) and (lane := of.get(event.process)):
+            # A pause may have begun in an earlier round.
+            since_start = Shade(event.process, lane.left, lane.right, lane.y, -1, isinstance(event, CameUp))
+            shade = lasting.pop(event.process, since_start)
+            if position in timeline.x:
+                ended.append(replace(shade, right=timeline.x[position]))
+    return [*ended, *lasting.values()]

@@ -78,8 +78,8 @@ class Mark:
 
     Attributes:
         kind: for an operation, ``read``, ``write``, ``permission``, ``no-change``, ``nak``, or ``unseen`` if its effect
-            was not observed. For a message from a process to itself, ``self``. Otherwise ``crash``, ``decision``,
-            ``leader``, ``note``, ``refusal`` or ``violation``.
+            was not observed. For a message from a process to itself, ``self``, and for a lost one ``loss``. Otherwise
+            ``crash``, ``decision``, ``leader``, ``note``, ``refusal`` or ``violation``.
         process: the process whose colour the mark has, or -1 for the neutral colour.
     """
 
@@ -137,13 +137,14 @@ class Tick:
 
 @dataclass
 class Shade:
-    """The shaded interval during which a process is paused."""
+    """The shaded interval during which a process is paused or down."""
 
     process: int
     left: float
     right: float
     y: float
     at: int = 0
+    is_down: bool = False
 
 
 @dataclass

@@ -32,6 +32,7 @@ h1 small { display: block; font-size: 1rem; font-weight: 400; color: var(--quiet
 .spacetime .remark, .spacetime .tick, .spacetime .unit, .spacetime .cut { fill: var(--quiet); }
 .spacetime .event, .spacetime .lawless { font-weight: 650; } .spacetime .lawless { fill: var(--nak); }
 .instant { fill: var(--shade); } .paused { fill: var(--rule); }
+.down { fill: var(--nak); fill-opacity: 0.14; } .loss { stroke: var(--nak); stroke-width: 2.2; fill: none; }
 .lane { stroke: var(--ink); stroke-width: 1.4; } .lane.memory { stroke-width: 3; stroke: var(--quiet); }
 .gone { stroke: var(--quiet); stroke-width: 1; stroke-dasharray: 1 6; }
 .band rect { fill: var(--c); fill-opacity: 0.16; stroke: var(--c); stroke-width: 1; }

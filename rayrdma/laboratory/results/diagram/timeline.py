@@ -2,8 +2,8 @@
 
 Time runs from left to right, and each instant has a column. Events that happen to one party (a process or a memory) at
 the same instant take consecutive slots in that column, in trace order. A process's reaction to an event shares that
-event's slot. Simulated time is measured in *delays* (one-way trips), and a *trace position* is an event's index in the
-trace.
+event's slot. Simulated time is measured in *delays* (one-way trips), or in milliseconds if trips take other times. A
+*trace position* is an event's index in the trace.
 
 On Ray, processes on one host share a clock, but each host's clock counts from its own boot. The merged event log of all
 processes can therefore show a message arriving before it was sent, so the clocks are shifted to respect causality.
@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import itertools
 import math
+import statistics
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -21,7 +22,19 @@ from typing import Any
 import msgspec
 
 from rayrdma.laboratory.results.diagram.exchanges import messages_of
-from rayrdma.model.trace import Crashed, Decided, Delivered, Event, Issued, Noted, Refused, Responded, Sent, TookEffect
+from rayrdma.model.trace import (
+    Crashed,
+    Decided,
+    Delivered,
+    Event,
+    Issued,
+    Lost,
+    Noted,
+    Refused,
+    Responded,
+    Sent,
+    TookEffect,
+)
 
 from .shapes import LEFT_MARGIN_PX, RIGHT_MARGIN_PX, Tick
 
@@ -34,9 +47,13 @@ PREFERRED_WIDTH_PX, MIN_DELAY_WIDTH_PX, MAX_DELAY_WIDTH_PX = 990, 44, 110
 
 A short run is scaled to the preferred width, so that it fits a 1,300-pixel window. A long run is wider.
 """
+MIN_USUAL_GAP_WIDTH_PX = 26
+"""The minimum width of the median gap between instants, if the axis is in milliseconds. It has many more instants."""
 SLOT_WIDTH_PX = 15
 MAX_GAP_DELAYS = 4
 """The longest gap between events that is drawn to scale, in delays. A longer gap is shortened."""
+MAX_DECIMALS = 6
+"""The decimals of a millisecond that a simulated time can have."""
 MIN_MESSAGE_LATENCY_S = 1e-7
 """The minimum latency assumed for a message when aligning clocks, in seconds."""
 
@@ -51,6 +68,7 @@ class Timeline:
         width: the width of the whole diagram, in pixels.
         live: True for a run on Ray, whose times are in seconds rather than delays.
         began: the clock time that the axis of a run on Ray shows as 0.
+        is_timed: True for a simulation whose times are shown in milliseconds, with gaps on a logarithmic scale.
     """
 
     drawn: Sequence[tuple[int, Event]]
@@ -59,15 +77,18 @@ class Timeline:
     width: float
     live: bool
     began: float
+    is_timed: bool = False
 
     @property
     def unit(self) -> str:
         """The unit of the time axis."""
-        return "µs since the first event of the run" if self.live else "delays"
+        return "µs since the first event of the run" if self.live else "ms" if self.is_timed else "delays"
 
-    def format_time(self, time: float) -> str:
+    def format_time(self, time: float, decimals: int = MAX_DECIMALS) -> str:
         """Format a time in the unit of the axis."""
-        return f"{(time - self.began) * 1e6:,.0f}" if self.live else f"{time:g}"
+        if self.live:
+            return f"{(time - self.began) * 1e6:,.0f}"
+        return f"{time:,.{decimals}f}".rstrip("0").rstrip(".") if self.is_timed else f"{time:.0f}"
 
 
 def window(events: Sequence[Event], focus: int | None = None, max_events: int = MAX_DRAWN_EVENTS) -> tuple[int, int]:
@@ -83,8 +104,10 @@ def window(events: Sequence[Event], focus: int | None = None, max_events: int = 
     return (0, len(events)) if len(events) <= max_events else (last - max_events, last)
 
 
-def build_timeline(events: Sequence[Event], live: bool, focus: int | None = None) -> Timeline:
-    """Select the events to draw, and return their `Timeline`."""
+def build_timeline(
+    events: Sequence[Event], live: bool, focus: int | None = None, has_latency: bool = False
+) -> Timeline:
+    """Select the events to draw, and return their `Timeline`. ``has_latency`` says that a trip is not one delay."""
     first, last = window(events, focus)
     drawn = list(enumerate(events))[first:last]
     slots = _slots(drawn)
@@ -92,26 +115,29 @@ def build_timeline(events: Sequence[Event], live: bool, focus: int | None = None
     for position, event in drawn:
         deepest[event.time] = max(deepest.get(event.time, 0), slots[position])
     times = sorted(deepest)
-    gaps = [_gap(later - earlier, live) for earlier, later in itertools.pairwise(times)]
-    pixels = (
-        1.0
-        if live
-        else min(
-            MAX_DELAY_WIDTH_PX,
-            max(MIN_DELAY_WIDTH_PX, (PREFERRED_WIDTH_PX - sum(deepest.values()) * SLOT_WIDTH_PX) / max(1.0, sum(gaps))),
-        )
-    )
+    is_timed = not live and (has_latency or any(event.time % 1 for event in events))
+    gaps = [later - earlier for earlier, later in itertools.pairwise(times)]
+    decimals = MAX_DECIMALS
+    if is_timed and gaps:
+        # One run can have microseconds of CPU time and minutes of timeouts, so no linear scale shows both.
+        usual = statistics.median_low(gaps)
+        gaps = [0.4 + 0.6 * math.log2(1 + gap / usual) for gap in gaps]
+        decimals = min(MAX_DECIMALS, max(1, 1 - math.floor(math.log10(usual))))
+    if live:
+        widths = [14 + 9 * math.log2(1 + gap * 1e6) for gap in gaps]
+    else:
+        room = PREFERRED_WIDTH_PX - sum(deepest.values()) * SLOT_WIDTH_PX
+        widths = _widths(gaps, room, MIN_USUAL_GAP_WIDTH_PX if is_timed else MIN_DELAY_WIDTH_PX)
     columns: dict[float, float] = {}
-    timeline = Timeline(drawn, {}, [], 0, live, events[0].time if events else 0.0)
-    right, before = float(LEFT_MARGIN_PX), None
-    for time, gap in zip(times, (0.0, *gaps), strict=False):
-        columns[time] = right + gap * pixels
+    timeline = Timeline(drawn, {}, [], 0, live, events[0].time if events else 0.0, is_timed)
+    right = float(LEFT_MARGIN_PX)
+    for time, gap, width in zip(times, (0.0, *gaps), (0.0, *widths), strict=False):
+        columns[time] = right + width
         right = columns[time] + deepest[time] * SLOT_WIDTH_PX
-        cut = not live and before is not None and time - before > MAX_GAP_DELAYS
-        timeline.ticks.append(Tick(columns[time], right, timeline.format_time(time), cut))
-        before = time
+        cut = not live and gap > MAX_GAP_DELAYS
+        timeline.ticks.append(Tick(columns[time], right, timeline.format_time(time, decimals), cut))
     x = {position: columns[event.time] + slots[position] * SLOT_WIDTH_PX for position, event in drawn}
-    return Timeline(drawn, x, timeline.ticks, right + RIGHT_MARGIN_PX, live, timeline.began)
+    return Timeline(drawn, x, timeline.ticks, right + RIGHT_MARGIN_PX, live, timeline.began, is_timed)
 
 
 def party_of(event: Event) -> str:
@@ -132,7 +158,7 @@ def parties_of(event: Event) -> Iterable[str]:
             yield f"p{event.process}"
         case Issued() | Responded():
             yield f"m{event.memory}"
-        case Sent():
+        case Sent() | Lost():
             yield f"p{event.to}"
         case Delivered():
             yield f"p{event.sender}"
@@ -145,14 +171,16 @@ def _slots(drawn: Sequence[tuple[int, Event]]) -> dict[int, int]:
         lane = party_of(event), event.time
         before = taken.get(lane, -1)
         # A party's own action shares the slot of the event that triggered it.
-        is_action = isinstance(event, Issued | Sent | Decided | Noted | Refused)
+        is_action = isinstance(event, Issued | Sent | Lost | Decided | Noted | Refused)
         slots[position] = taken[lane] = max(before, 0) if is_action else before + 1
     return slots
 
 
-def _gap(time: float, live: bool) -> float:
-    """Return the drawn size of a time gap: in delays for a simulation, or in pixels on a log scale for a run on Ray."""
-    return 14 + 9 * math.log2(1 + time * 1e6) if live else min(time, MAX_GAP_DELAYS)
+def _widths(gaps: Sequence[float], room: float, min_pixels: float) -> list[float]:
+    """Return the pixels of a simulation's gaps, which fill ``room`` if a gap of 1 then has a readable width."""
+    shortened = [min(gap, MAX_GAP_DELAYS) for gap in gaps]
+    pixels = min(MAX_DELAY_WIDTH_PX, max(min_pixels, room / max(1.0, sum(shortened))))
+    return [gap * pixels for gap in shortened]
 
 
 def align_clocks(log: Sequence[Any]) -> tuple[list[Event], dict[int, float]]:

@@ -34,7 +34,7 @@ MAX_DEPTH, MAX_ITEMS, MAX_FRAMES = 3, 8, 12
 def inspect_process(stepper: Stepper, id: int, table: StateTable) -> None:
     """Update ``table`` with the current state of the process with the given id."""
     party, process = f"p{id}", stepper.processes[id]
-    if process.crashed:
+    if process.crashed or process.is_down:
         table.put(party, STATE, "waits for", None)
         table.replace(party, TASKS, {})
         return

@@ -17,12 +17,14 @@ from rayrdma.laboratory.results.diagram.permissions import memories_of, writer_l
 from rayrdma.model.operations import CHANGE_PERMISSION, OPERATION_NAMES, READ_KINDS, WRITE_RANGE
 from rayrdma.model.permissions import Permission
 from rayrdma.model.trace import (
+    CameUp,
     Crashed,
     Decided,
     Delivered,
     Event,
     Issued,
     LeaderChanged,
+    Lost,
     Noted,
     Paused,
     Refused,
@@ -31,6 +33,7 @@ from rayrdma.model.trace import (
     Resumed,
     Sent,
     TookEffect,
+    WentDown,
 )
 
 SECTIONS = ("", "awaiting response", "last received", "noted", "fields", "tasks", "permissions", "registers")
@@ -107,6 +110,11 @@ class StateTable:
                 message = format_trace_value(event.message, MAX_VALUE_CHARACTERS)
                 self.put(party, RECEIVED, f"p{event.sender}", message)
                 return f"{party} hears from p{event.sender}: {message}"
+            case Lost():
+                message = format_trace_value(event.message, MAX_VALUE_CHARACTERS)
+                return f"the message from {party} to p{event.to} is lost: {message}"
+            case WentDown() | CameUp():
+                self.put(party, STATE, "is down", "yes" if isinstance(event, WentDown) else None)
             case Paused() | Resumed():
                 self.put(party, STATE, "paused", "yes" if isinstance(event, Paused) else None)
                 return f"{party} {'pauses' if isinstance(event, Paused) else 'resumes'}"

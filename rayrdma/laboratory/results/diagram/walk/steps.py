@@ -42,7 +42,7 @@ from rayrdma.laboratory.simulator.explore.run_to_play import (
 from rayrdma.laboratory.simulator.stepper import Entry, Stepper
 from rayrdma.model.errors import RayrdmaError
 from rayrdma.model.operations import CHANGE_PERMISSION, READ_REGION
-from rayrdma.model.trace import Crashed, Decided, Event, Issued, Noted, Refused, Sent, encode_trace
+from rayrdma.model.trace import Crashed, Decided, Event, Issued, Lost, Noted, Refused, Sent, encode_trace
 
 from ..shapes import Layout
 from ..timeline import party_of
@@ -185,7 +185,7 @@ class _Steps:
         self._add(self._first, self._first, [])
         first = self._first
         for last in range(first + 1, self.last + 1):
-            follows = last < self.last and isinstance(all_events[last], Issued | Sent | Decided | Noted | Refused)
+            follows = last < self.last and _is_action(all_events[last], all_events[last - 1])
             if not (follows and party_of(all_events[last]) == party_of(all_events[first])):
                 sentences = self._apply_events(first, last)
                 if sentences:
@@ -289,6 +289,13 @@ class _Steps:
         walk.headers, walk.lines = converted.headers, [line for lines in converted.lines for line in lines]
         walk.offers = [offers[key] for key in sorted(offers)]
         walk.why = f"No other events are offered here: {converted.why}." if converted.why else ""
+
+
+def _is_action(event: Event, previous: Event) -> bool:
+    """Return whether an event belongs to the step in progress. A loss does if it comes with its send."""
+    if isinstance(event, Lost):
+        return isinstance(previous, Sent) and previous.time == event.time
+    return isinstance(event, Issued | Sent | Decided | Noted | Refused)
 
 
 def _detail(entry: Entry | None) -> str:
