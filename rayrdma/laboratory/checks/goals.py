@@ -57,7 +57,7 @@ def goals_of(protocol: type[Protocol]) -> list[str]:
             goals.append(MEMORY_DIED)
     if any(region.legal_change is not static for region in regions):
         goals += [DEPOSED, HALF_WRITTEN]
-    if any(region.legal_change is exclusive_write_to_caller for region in regions):
+    if protocol.decides and any(region.legal_change is exclusive_write_to_caller for region in regions):
         goals.append(TOOK_OVER)
     fast_path_alone = issubclass(protocol, CheapQuorum) and not issubclass(protocol, FastAndRobust)
     # Without its backup, Cheap Quorum reacts to invalid data by aborting, and never records a rejection in the trace.

@@ -38,9 +38,13 @@ def without_idle_reads(events: Sequence[Event], keep: Event | None = None) -> tu
         for event in events
         if not (isinstance(event, Issued | TookEffect | Responded) and (event.process, event.number) in idle)
         # Also drop the trace annotations that only repeat what the messages and decisions show.
-        and not (isinstance(event, Noted) and event.what in (REQUEST_NOTE, RESULT_NOTE, EXECUTED) and event is not keep)
+        and not (isinstance(event, Noted) and _is_bookkeeping(event) and event is not keep)
     ]
     return kept, len(idle)
+
+
+def _is_bookkeeping(note: Noted) -> bool:
+    return note.what in (REQUEST_NOTE, RESULT_NOTE, EXECUTED) or str(note.what).startswith("_")
 
 
 def describe_slots(deciding: Sequence[DecisionQuorum]) -> Iterator[tuple[int, str]]:
