@@ -154,9 +154,21 @@ def test_the_code_runs(code: str, capsys: pytest.CaptureFixture[str]) -> None:
         if isinstance(value, type) and issubclass(value, Protocol) and value.__module__ == "page"
     ]
     for protocol in own:
-        assert Experiment(protocol, run=RunConfig(schedule="jitter", rounds=50)).run().verdict == "decided"
+        verdict = Experiment(protocol, run=RunConfig(schedule="jitter", rounds=50)).run().verdict
+        assert verdict == ("decided" if protocol.decides else "done")
     if not own:
         assert capsys.readouterr().out.startswith("decided ")
+
+
+@pytest.mark.slow
+def test_an_empty_file_leads_to_a_figure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    page = PAGES["laboratory/measuring.md"]
+    monkeypatch.chdir(tmp_path)
+    Path("backup.py").write_text(re.findall(r"```python\n(.*?)```", page, re.DOTALL)[0])
+    assert [main(shlex.split(command)) for command in re.findall(r"(?m)^rayrdma (.*)", page)] == [0, 0]
+    table = pandas.read_csv("results/results.csv")
+    assert table.throughput.is_monotonic_increasing or table.latency_p50.is_monotonic_increasing
+    assert any("throughput" in each.name and "latency" in each.name for each in Path("results").glob("*.svg"))
 
 
 def simulated(command: str) -> bool:

@@ -54,7 +54,7 @@ class Client:
         An arrival is drawn only after the previous one has started, so a backlog of any length costs nothing.
         """
         process, load = self._process, self._load
-        per_ms = load.rate / 1000 / (process.n - self._servers)
+        per_ms = load.rate / 1000 / load.clients
         free: list[int] = []
         opened, freed = 0, process.signal()
 
@@ -94,10 +94,10 @@ class Client:
 
     def _draw_request(self, session: int, number: int) -> Request:
         process, load = self._process, self._load
-        key, share = process.rng.randrange(load.keys), process.rng.random()
-        if share < load.reads:
+        key = process.rng.randrange(load.keys)
+        if process.rng.random() < load.reads:
             return Request(process.id, session, number, "read", key)
-        operation: Operation = "swap" if share < load.reads + load.swaps else "write"
+        operation: Operation = "swap" if process.rng.random() < load.swaps else "write"
         expected = self._seen.get(key) if operation == "swap" else None
         value = make_value(process.id, number, load.value_bytes)
         return Request(process.id, session, number, operation, key, value, expected)

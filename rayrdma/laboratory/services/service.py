@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import inspect
 from abc import abstractmethod
-from collections.abc import Iterable
-from typing import Any
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, ClassVar
 
+from rayrdma.laboratory.checks.observation import Check
 from rayrdma.model.errors import ProtocolError, UsageError
 from rayrdma.model.protocol import Protocol
-from rayrdma.model.regions import Value
+from rayrdma.model.regions import Record, Value
 from rayrdma.model.source_location import caller_location
 
 from .check import linearizability
 from .client import Client
-from .load import Load, check_load
+from .load import Load, prepare_load
 from .messages import Redirect, Reply, Request
 from .performance import performance
 
@@ -30,10 +31,9 @@ class Service(Load, Protocol):
     ``value_bytes`` and ``retry`` describe the load.
     """
 
-    messages = (Request, Reply, Redirect)
-    problem = (linearizability,)
-    metrics = (performance,)
-    clients = 2
+    messages: ClassVar[tuple[type[Record], ...]] = (Request, Reply, Redirect)
+    problem: ClassVar[Sequence[Check]] = (linearizability,)
+    metrics: ClassVar[Sequence[Callable[[Any], Any]]] = (performance,)
     decides = False
     goes_on = True
     _ends_with_clients = True
@@ -44,14 +44,11 @@ class Service(Load, Protocol):
             raise UsageError(f"{cls.__qualname__}.propose would replace the clients; write 'async def serve(self)'")
         if not inspect.iscoroutinefunction(cls.serve):
             raise UsageError(f"{cls.__qualname__}.serve must be a coroutine; write 'async def serve(self)'")
-        check_load(cls)
+        prepare_load(cls)
         for name in "messages", "problem", "metrics":
             own, supplied = getattr(cls, name), getattr(Service, name)
             if isinstance(own, Iterable):  # any other value is refused before a run, as for every protocol
                 setattr(cls, name, (*supplied, *(each for each in own if each not in supplied)))
-        # On the command line a parameter has the type of its default, and `rate = 1000` must allow 0.5.
-        for name in "rate", "reads", "swaps", "retry":
-            setattr(cls, name, float(getattr(cls, name)))
 
     @property
     def servers(self) -> range:
