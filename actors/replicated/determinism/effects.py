@@ -17,6 +17,7 @@ from rayrdma.actors.replicated.determinism.outdated_files import OUTDATED_PATHS,
 from rayrdma.actors.replicated.determinism.patches import Patch
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import READ_MOMENT
+from rayrdma.replication.coroutines.event_loop.tasks import Discarded
 from rayrdma.replication.state_machine.context import MethodContext, current_context
 
 _FILE_CHANGES = "chmod", "chown", "link", "mkdir", "remove", "removexattr", "rename", "rmdir", "setxattr", "symlink"
@@ -62,7 +63,7 @@ def record_effect(event: str, args: tuple[Any, ...]) -> None:
 
 
 def _record_in(context: MethodContext, event: str, args: tuple[Any, ...]) -> None:
-    is_known = context.execution.effect and not context.execution.blocks_effects
+    is_known = context.execution.effect and not (context.execution.blocks_effects or context.execution.is_muted)
     if is_known or context.moment is READ_MOMENT or _is_harmless(event, args):
         return
     if _CALLERS.is_method_calling():
@@ -71,6 +72,8 @@ def _record_in(context: MethodContext, event: str, args: tuple[Any, ...]) -> Non
         # Popen opens its pipes by descriptor before it raises its own event.
         is_pipe = event == "open" and next(_CALLERS.method_frames()).f_globals.get("__name__") == "subprocess"
         context.execution.effect = EFFECTS["subprocess.Popen" if is_pipe else event]
+        if context.execution.is_muted:
+            raise Discarded(context.execution.effect)
 
 
 def _is_harmless(event: str, args: tuple[Any, ...]) -> bool:

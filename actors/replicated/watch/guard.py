@@ -25,15 +25,19 @@ class EffectGuard(ProfileHook):
         # A collection would run the finalizers of unrelated objects here, and the guard would cut those short.
         return without_collections(super().run, cls, function, args, kwargs)
 
+    def for_thread(self, function: Callable[..., Any]) -> Callable[..., Any]:
+        return function  # no command ends for a copy, and the method itself is stopped before it starts a thread
+
     def _on_unseen(self, what: str, lines: frozenset[int], frame: FrameType) -> None:
         self._on_unknown(what, frame)  # the tracer that would follow the lines is needed to raise
 
     def _await_setup(self, *_: Any) -> None:
-        """Do nothing, for the same reason. Nobody asks a guard for changes."""
+        """Do nothing, for the same reason."""
 
     def _on_unknown(self, what: str, frame: FrameType) -> None:
         if not self._is_for_method(frame):
             return
+        self._flag(what)
         tracer, caller = gettrace(), frame.f_back or frame
 
         def install_again(*_: Any) -> None:

@@ -24,12 +24,14 @@ class Verdict(NamedTuple):
         reason: why, as a clause that follows "because".
         is_cleanup: whether the task was at fault after it had been cancelled, so that it must be closed.
         cancelled_id: the id that an operator has named: the task's own, or its call's. Empty if there was no request.
+        muted: the numbers of the tasks to mute in the tick that ends this one (see `muting`).
     """
 
     task: int
     reason: str
     is_cleanup: bool = False
     cancelled_id: str = ""
+    muted: frozenset[int] = frozenset()
 
 
 class StepMarker:
@@ -37,6 +39,8 @@ class StepMarker:
 
     Args:
         mark: has the parameters of `ExecutionMarkers.set_task`.
+    Attributes:
+        stepped: the numbers of the tasks that have taken a step, and are older than the command.
     """
 
     def __init__(self, scheduler: Scheduler, mark: Callable[[int, bool, str], None]) -> None:
@@ -45,6 +49,7 @@ class StepMarker:
         self._first_new = scheduler.loop.next_number
         self._creators: dict[int, int] = {}  # who answers for each task that this command has created
         self._blamed = 0
+        self.stepped: list[int] = []
 
     def before_step(self, task: Task) -> None:
         """Mark the task that answers for a step."""
@@ -52,7 +57,11 @@ class StepMarker:
         state = state_of(task)
         # The next leader does not have a task that this command has created. A closed task cannot be ended any further.
         is_known = state.number < self._first_new and not state.is_doomed
-        self._blamed = state.number if is_known else self._creators.get(state.number, 0)
+        if is_known:
+            self._blamed = state.number
+            self.stepped.append(state.number)
+        else:
+            self._blamed = self._creators.get(state.number, 0)
         workflow = _workflow_of(scheduler, task if is_known else scheduler.loop.tasks.get(self._blamed, task))
         aborted = scheduler.table.aborted
         self._mark(self._blamed, self._blamed in aborted or workflow.number in aborted, scheduler.id_of(workflow))

@@ -19,7 +19,7 @@ Rules:
         frames over (see `upgrade`).
     W7  Accepted work ends only by its own fault. A limit refuses new calls, and only delays timers and answers,
         unless that would repeat I/O outside a step. A task that crashes two leaders (see `blame`), or whose own tick
-        breaks a rule (see `triage`), is cancelled alone.
+        breaks a rule (see `triage`), is cancelled alone. Its cleanup repeats none of that (see `muting`).
 """
 
 from __future__ import annotations

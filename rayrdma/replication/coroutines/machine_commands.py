@@ -233,4 +233,8 @@ def _discard_silently(loop: ReplicatedLoop, cls: type) -> None:
     silent.execution.is_replay = silent.execution.blocks_effects = True
     silent.execution.add_guard()
     with silent.method_context(_DISCARDED_MOMENT):
-        loop.discard() if (guard := silent.execution.guard) is None else guard.run(cls, loop.discard, (), {})
+        if (guard := silent.execution.guard) is None:
+            loop.discard()
+        else:
+            guard.run(cls, loop.discard, (), {})
+            guard.undo_changes()  # otherwise a rollback would make the very change for which a step was refused

@@ -68,6 +68,7 @@ class Planner:
         self._room_bytes = room_bytes
         self._inherited = [*verdicts]  # those that this term has yet to execute
         self._verdicts: list[Verdict] = []  # the same for those of this term
+        self._postponed: dict[int, Verdict] = {}  # by task, those whose ticks were refused although they were muted
         self._is_ending_task = False  # whether the latest tick is for the last of those verdicts
         self._triage = TimerTriage()
         self.holds_until_ns = self.state_needed_ns = 0
@@ -124,6 +125,11 @@ class Planner:
     def has_inherited_verdicts(self) -> bool:
         """Whether a task that has crashed or blocked an earlier leader may still run, if a command resumes it."""
         return bool(self._inherited)
+
+    @property
+    def muted(self) -> frozenset[int]:
+        """The numbers of the tasks to mute in the latest tick."""
+        return (self._inherited or self._verdicts)[-1].muted if self._is_ending_task else frozenset()
 
     @property
     def _next_due_ns(self) -> float:
@@ -199,6 +205,9 @@ class Planner:
                 return Tick(
                     cancel=lost, forget=expired, reason=CALLER_LOST, collected=collected, uncollected=uncollected
                 )
+        if self._postponed and (retried := self._postponed.keys() - self._triage.waiting(now_ns)):
+            self._verdicts += map(self._postponed.pop, sorted(retried))  # their timers would repeat their I/O
+            return self._end_guilty_task(scheduler)
         if (due_ns := self._next_due_ns) > now_ns:
             self._deferred_since_ns = 0
             return None
@@ -231,7 +240,15 @@ class Planner:
     def on_refusal(self, tick: Tick, refusal: Refusal, time_ns: int) -> None:
         """Record that such a tick was refused and rolled back, for example at the state's size limit."""
         assert self._machine.scheduler is not None
+        muted = self.muted
         self._close_verdict()
+        if not tick.due_ns and refusal.is_fault and not refusal.stepped <= muted:
+            # The same cleanup would be refused for ever, and would repeat its I/O each time.
+            calls, muted = self._machine.scheduler.calls, muted | refusal.stepped
+            ended = {*tick.abort, *tick.restart, *(calls[ticket].number for ticket in tick.cancel if ticket in calls)}
+            self._verdicts += [Verdict(number, tick.reason, muted=muted) for number in sorted(ended & muted)]
+        elif muted:
+            self._postponed |= {number: Verdict(number, tick.reason, muted=muted) for number in tick.abort}
         if tick.due_ns:
             self._verdicts += self._triage.on_refusal(tick, refusal, self._machine.scheduler.loop, time_ns)
         elif self._draining_since_ns:  # the tail must not grow any further

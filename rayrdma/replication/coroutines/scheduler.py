@@ -37,6 +37,7 @@ from rayrdma.replication.coroutines.cancellation import cancel_tree
 from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.coroutines.event_loop.refusals import refusal_in
 from rayrdma.replication.coroutines.event_loop.tasks import Task, close_coroutine, state_of
+from rayrdma.replication.coroutines.muting import CutShort, run_muted
 from rayrdma.replication.coroutines.named_calls import CALL_PREFIX, MAX_ID_CHARS, TASK_PREFIX, number_in
 from rayrdma.replication.coroutines.protocol import (
     CALLER_GAVE_UP,
@@ -58,6 +59,7 @@ from rayrdma.replication.serde.tracebacks import (
 from rayrdma.replication.serde.values import dump
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.context import enter_context, next_message_name, predates_steps
+from rayrdma.replication.state_machine.failed_frames import delays_finalizer
 from rayrdma.replication.state_machine.interruption import find_interruption
 from rayrdma.replication.state_machine.methods import async_method
 from rayrdma.replication.state_machine.outbox_records import REPLY, Message, Receiver, Timer
@@ -83,6 +85,7 @@ class Scheduler:
         calls: the tasks of the unfinished calls, by ticket.
         finished: a counter that grows whenever a suspended call finishes. Each change re-evaluates all polls.
         with_effect: the tasks whose timers have caused the first outside effect of the latest tick.
+        muted: the numbers of the tasks that the leader mutes in the running tick (see `muting`).
     """
 
     def __init__(self, machine: ActorMachine, loop: ReplicatedLoop, table: CallTable) -> None:
@@ -90,6 +93,8 @@ class Scheduler:
         self.loop, self.table, self.finished = loop, table, 0
         self.calls: dict[int, Task] = {}
         self.with_effect: list[Task] = []
+        self.muted: set[int] = set()
+        self._tick_reason = ""
         self._outgoing_before_step = 0
         self._deferred_by_input: dict[str, list[int]] = {}  # the tickets of the results that lack each answer
         for ticket, (_, inputs) in table.deferred.items():
@@ -310,6 +315,7 @@ class Scheduler:
     def tick(self, tick: Tick) -> None:
         """Execute a `Tick`."""
         loop, moment, self.with_effect = self.loop, self._machine.moment, []
+        self._tick_reason = tick.reason
         for ticket in tick.forget:
             self.table.take_result(ticket)
         if tick.collected or tick.uncollected:
@@ -448,7 +454,29 @@ class Scheduler:
 
     def run_user_code(self, function: Callable[..., Any], *args: Any) -> Any:
         """Call a step of a coroutine, or a callback."""
+        if self.muted and not self._machine.execution.is_replay:
+            return self._run_if_muted(function, args)
         return self._machine.run_user_code(function, args, {})
+
+    def _run_if_muted(self, function: Callable[..., Any], args: Any) -> Any:
+        task = self.loop.current
+        if task is not None and task.number not in self.muted:
+            return self._machine.run_user_code(function, args, {})
+        try:
+            return run_muted(self._machine, None if task is None else task.coroutine, function, args)
+        except CutShort:
+            reason = f"it was rolled back with another task, because {self._tick_reason}"
+            if task is None:
+                return self.on_callback_error(CallCancelled(reason))
+            if task.number not in self.loop.tasks:  # it has ended, and only its variables were being finalized
+                return None
+            if task.number not in self.table.aborted:
+                self.abort(task, reason)
+                if not isinstance(task.origin, CallOrigin):  # whoever awaits it gets an error
+                    self.table.restarts.evicted[task.number] = reason
+            raise asyncio.CancelledError from None
+        finally:
+            self.muted.update(() if task is None else task.children)  # such as the cleanup of an async generator
 
     def before_step(self) -> None:
         """Record how many messages the command has sent before a task's step."""
@@ -482,17 +510,20 @@ class Scheduler:
             )
         return CallCancelled(f"{self.name(task)} was cancelled, because {reason}")
 
-    def on_task_end(self, task: Task, outcome: BaseException) -> None:
-        """Record a call's result, or the failure of a task that nobody waits for."""
+    def on_task_end(self, task: Task, outcome: BaseException) -> bool:
+        """Record a call's result, or the failure of a task that nobody waits for. Return whether to free its frames."""
         self.table.aborted.pop(task.number, None)
         is_error = not isinstance(outcome, StopIteration | asyncio.CancelledError)
+        has_frames = not isinstance(outcome, StopIteration)
         if not isinstance(task.origin, CallOrigin):
+            # Whoever awaits the task may want its traceback, so that stays unless it would delay a finalizer.
+            frees_frames = has_frames and (bool(self.loop.generators) or delays_finalizer(outcome))
             self.table.restarts.remove(task.number)
             if is_error and not is_awaited(task):
                 self.table.add_failure(self._failure(task, "raised", outcome))
-            if is_error and self.loop.generators and not self.predates_steps():  # the task drops its traceback then
+            if is_error and frees_frames and not self.predates_steps():
                 vars(outcome)[KEPT_TRACEBACK] = format_traceback(outcome)
-            return
+            return frees_frames
         record = task.origin.record
         del self.calls[record.ticket]
         if record.caller != NOBODY or record.ticket in self.table.named.running:
@@ -503,6 +534,7 @@ class Scheduler:
                 self._finish(record.ticket, result, self._failure_of_call(task, outcome, result))
         elif is_error:
             self.table.add_failure(self._failure(task, "by a message raised", outcome))
+        return has_frames
 
     def _failure_of_call(self, task: Task, outcome: BaseException, result: bytes) -> FailedCall | None:
         """Return what to report of a call's end if no caller collects it."""

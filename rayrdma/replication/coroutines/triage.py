@@ -38,6 +38,7 @@ class Refusal(NamedTuple):
         is_fault: whether the code that ran is at fault, so that waiting would not help.
         growth_bytes: how much the tick would have added, if it was refused at the size limit.
         acting: the numbers of the tasks that have done I/O in it, or `READY`.
+        stepped: the numbers of all tasks that have run in it.
     """
 
     reason: str
@@ -45,6 +46,7 @@ class Refusal(NamedTuple):
     is_fault: bool = False
     growth_bytes: float = math.inf
     acting: tuple[int, ...] = ()
+    stepped: frozenset[int] = frozenset()
 
 
 class Delay(NamedTuple):
@@ -132,7 +134,8 @@ class TimerTriage:
         self.delay(fired or [READY], refusal, now_ns)  # also if it is at fault, because its cancellation may be refused
         if not refusal.is_fault:
             return []
-        return [Verdict(number, refusal.reason) for number in fired or _ready_tasks(loop)]
+        muted = refusal.stepped if refusal.acting else frozenset()  # their ``finally`` blocks may have done that I/O
+        return [Verdict(number, refusal.reason, muted=muted) for number in fired or _ready_tasks(loop)]
 
     def delay(self, owners: Iterable[int], refusal: Refusal, now_ns: int) -> None:
         """Keep the timers of some tasks from firing for a while."""

@@ -65,6 +65,8 @@ class CoroutineExecutor(StandAloneExecutor):
         self._finished: tuple[object, int] = None, 0  # the scheduler and its counter at the last call of `touched`
         self._ticks = 0
         self._acting: tuple[int, ...] = ()  # the latest tick's `Scheduler.with_effect`, which a rollback discards
+        self._stepped: list[int] = []  # likewise its `StepMarker.stepped`
+        self._muted: frozenset[int] = frozenset()  # the tasks to mute in the tick that is about to run
         self._awaits_verdicts = False  # whether this term has yet to end the tasks that have stopped earlier leaders
         self._size_before = self._growth_bytes = 0  # of the latest command that was checked
         self._back_pressure = BackPressure()
@@ -155,14 +157,20 @@ class CoroutineExecutor(StandAloneExecutor):
     def _apply_without_session(self, request: Command, moment: Moment) -> Any:
         if request.session != OWN_SESSION or self.expired:
             return super()._apply_without_session(request, moment)
-        result = self.execute(request.method, request.arguments, moment)
+        if self._outcomes is not None and self.planner is not None:
+            self._muted, self._stepped = self.planner.muted, []
+        try:
+            result = self.execute(request.method, request.arguments, moment)
+        finally:
+            self._muted = frozenset()
         if self._outcomes is not None and self.planner is not None and not self.machine.is_uncopyable:
             tick = _tick_in(request.arguments)
             if (replacement := self._replacements.get(moment.seed % POSITIONS_PER_SLOT)) is None:
                 self.planner.on_pass(tick)
             else:
                 time_ns = max(moment.time_ns, moment.clock_ns)
-                self.planner.on_refusal(tick, self._refusal_of(replacement.error, moment), time_ns)
+                refusal = self._refusal_of(replacement.error, moment)._replace(stepped=frozenset(self._stepped))
+                self.planner.on_refusal(tick, refusal, time_ns)
         return result
 
     def _refusal_of(self, error: BaseException | None, moment: Moment) -> Refusal:
@@ -271,11 +279,15 @@ class CoroutineExecutor(StandAloneExecutor):
             return StandAloneExecutor.run(self, command)
         before = scheduler.table.named.size
         loop = scheduler.loop
-        loop.watcher = StepMarker(scheduler, self._markers.set_task)
+        marker = loop.watcher = StepMarker(scheduler, self._markers.set_task)
+        if self._muted:
+            scheduler.muted.update(self._muted)
         try:
             result = StandAloneExecutor.run(self, command)
         finally:
             loop.watcher = None
+            scheduler.muted.clear()
+        self._stepped = marker.stepped
         self._acting = tuple(task.number for task in scheduler.with_effect)
         self.size += max(0, scheduler.table.named.size - before)  # no sample predicts which command ends a workflow
         return result

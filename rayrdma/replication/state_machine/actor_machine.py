@@ -71,6 +71,7 @@ from rayrdma.replication.state_machine.context import enter_context, forbidden_c
 from rayrdma.replication.state_machine.dry_run import Work, dry_run_read, pack_refusal
 from rayrdma.replication.state_machine.earlier_code import JOB_CODE, ShippedVersions
 from rayrdma.replication.state_machine.execution import Execution
+from rayrdma.replication.state_machine.failed_frames import drop_tracebacks
 from rayrdma.replication.state_machine.interruption import find_interruption
 from rayrdma.replication.state_machine.methods import check_read_only, find_method, is_marked_read_only
 from rayrdma.replication.state_machine.outbox import MAX_MESSAGES_PER_DELIVERY, Outbox
@@ -219,7 +220,10 @@ class ActorMachine:
         except BaseException as error:
             if isinstance(error, CodeUnavailable) or (self.is_interruptible() and find_interruption(error)):
                 raise
-            return pack_exception(error)
+            packed = pack_exception(error)
+            if moment is not READ_MOMENT:
+                self.run_user_code(drop_tracebacks, (error,), {})
+            return packed
         finally:
             leave_context(token)
             if self._cached_property_names and moment is not READ_MOMENT:

@@ -108,6 +108,7 @@ class Execution:
         effect: the first thing that the command did outside the process, as a verb phrase such as ``"opens a file"``;
             empty if there was none.
         blocks_effects: whether such an action raises an error instead, as it must while coroutines are restored.
+        is_muted: whether the leader stops such an action, because a refused tick may have done it already (W7).
         clock_ns: the latest time that the command's clock has reached, in nanoseconds of log time; 0 if the command has
             neither read the clock nor slept. The next command starts no earlier.
         logged_clock_ns: in a replay, how far the leader's execution of the command got; 0 if that is unknown.
@@ -145,6 +146,7 @@ class Execution:
         "has_started_calls",
         "has_started_thread",
         "is_first",
+        "is_muted",
         "is_replay",
         "launcher",
         "log_time_ns",
@@ -164,6 +166,7 @@ class Execution:
         self.digest_work = WorkMeter()
         self.effect = ""
         self.blocks_effects = False
+        self.is_muted = False
         self.clock_ns = 0
         self.logged_clock_ns = 0
         self.sources: Any = None

@@ -52,8 +52,11 @@ class Host(Protocol):
     def eviction_error(self, task: Task) -> Exception | None:
         """Return the error of a task whose coroutine has ended, if it was evicted and must not be restarted."""
 
-    def on_task_end(self, task: Task, outcome: BaseException) -> None:
-        """Handle the end of a task. ``outcome`` is a StopIteration if the task has returned."""
+    def on_task_end(self, task: Task, outcome: BaseException) -> bool:
+        """Handle the end of a task, and return whether to free the frames of its ``outcome`` now.
+
+        That is a StopIteration if the task has returned.
+        """
 
     def on_callback_error(self, error: BaseException) -> None:
         """Handle an exception that a callback has raised."""

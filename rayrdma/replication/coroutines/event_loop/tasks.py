@@ -11,6 +11,7 @@ from operator import attrgetter
 from typing import Any, Protocol
 
 from rayrdma.model.errors import UsageError
+from rayrdma.replication.state_machine.failed_frames import drop_tracebacks
 
 MAX_CLOSE_ATTEMPTS = 8
 """How often a coroutine is closed. Each ``await`` in its ``finally`` blocks takes another attempt."""
@@ -249,24 +250,15 @@ class _Driver(Coroutine[Any, Any, Any]):
             task._park(loop)
             return self._step(None)
         del loop.tasks[task.number], self._task
-        loop.host.on_task_end(task, outcome)
+        frees_frames = loop.host.on_task_end(task, outcome)
         task._rayrdma.coroutine = task._rayrdma.origin = None
-        if loop.generators:
-            _drop_tracebacks(outcome)
+        if frees_frames:  # the traceback is about to become part of a cycle with the task
+            loop.host.run_user_code(drop_tracebacks, outcome)
         if eviction_error is not None and isinstance(outcome, asyncio.CancelledError):
             raise eviction_error from None  # a cancellation would silently end the tasks that await this one
         if isinstance(outcome, Exception | asyncio.CancelledError):
             raise outcome
         raise RuntimeError(f"the task raised {outcome!r}")  # asyncio would stop the loop for a SystemExit
-
-
-def _drop_tracebacks(error: BaseException | None) -> None:
-    """Free the frames that an exception has left, so that their async generators are finalized in this command."""
-    while error is not None and error.__traceback__ is not None:
-        error.__traceback__ = None
-        for other in error.__cause__, *(error.exceptions if isinstance(error, BaseExceptionGroup) else ()):
-            _drop_tracebacks(other)
-        error = error.__context__
 
 
 def close_coroutine(coroutine: Any) -> None:

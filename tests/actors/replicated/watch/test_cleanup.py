@@ -1,0 +1,211 @@
+"""``finally`` blocks and finalizers are watched like the rest of a method, and their I/O happens once."""
+
+import asyncio
+import gc
+import os
+import tempfile
+from contextlib import asynccontextmanager, contextmanager, suppress
+from unittest.mock import patch
+
+import pytest
+import ray
+
+import rayrdma
+from rayrdma.testing import SimulatedCluster
+
+pytestmark = [pytest.mark.world, pytest.mark.versions]
+finished = []
+
+
+def finish(file, changes=True):
+    if file:
+        os.write(file, b"x")
+    if changes:
+        finished.append(1)
+
+
+def count_finished():
+    return len(finished)
+
+
+def rows(file, changes):
+    try:
+        yield 1
+    finally:
+        finish(file, changes)
+
+
+async def pages(file):
+    try:
+        yield 1
+    finally:
+        finish(file)
+
+
+@asynccontextmanager
+async def session(file):
+    try:
+        yield
+    finally:
+        finish(file)
+
+
+class Report:
+    def __init__(self, file, changes):
+        self.args = file, changes
+
+    def __del__(self):
+        finish(*self.args)
+
+
+class Socket:
+    def __reduce__(self):
+        raise TypeError("a socket cannot be pickled")
+
+
+class Jobs:
+    def __init__(self):
+        self.lock, self.active = asyncio.Lock(), 0
+
+    async def run(self, method, file):
+        async with self.lock:
+            self.active += 1
+            try:
+                await getattr(self, method)(file)
+            finally:
+                self.active -= 1
+
+    async def plain(self, file):
+        try:
+            await asyncio.sleep(5)
+        finally:
+            finish(file)
+
+    async def opening(self, file):
+        try:
+            await asyncio.sleep(5)
+        finally:
+            if file:
+                open(f"/proc/self/fd/{file}", "w").close()  # a repetition would erase what follows
+            finish(file)
+
+    async def iterating(self, file):
+        async for _ in pages(file):
+            await asyncio.sleep(5)
+
+    async def managed(self, file):
+        async with session(file):
+            await asyncio.sleep(5)
+
+    async def stubborn(self, file):
+        with suppress(asyncio.CancelledError):
+            await asyncio.sleep(5)
+        finish(file)
+
+    async def parent(self, file):
+        try:
+            await asyncio.gather(asyncio.sleep(5))
+        finally:
+            finish(file)
+
+    async def endless(self, file):
+        try:
+            while True:
+                await asyncio.sleep(5)
+                finish(file)
+        finally:
+            self.has_ended = True
+
+    async def spoiling(self, file):
+        try:
+            await asyncio.sleep(5)
+        finally:
+            self.spoilt = Socket()
+            finish(file, changes=False)
+
+    async def innocent(self, file):
+        async with self.lock:
+            finish(file, changes=False)
+        return "done"
+
+    def fail(self, file, changes):
+        lines = rows(file, changes)
+        next(lines)
+        raise ValueError("bad row")
+
+    def fail_again(self, file, changes):
+        _report = Report(file, changes)
+        try:
+            raise ValueError("bad row")
+        except ValueError as error:
+            last = error
+        raise last
+
+    async def fail_async(self, file, changes):
+        self.fail(file, changes)
+
+    async def fail_with_object(self, file, changes):
+        _report = Report(file, changes)
+        raise ValueError("bad row")
+
+    async def fail_in_task(self, file, changes):
+        with suppress(ValueError):
+            await asyncio.create_task(self.fail_async(file, changes))
+        raise ValueError("bad row")
+
+    def counts(self):
+        return self.active, self.lock.locked(), count_finished()
+
+
+@contextmanager
+def jobs():
+    """Yield a cluster, an actor and the descriptor of an empty file."""
+    with patch.dict(globals(), finished=[]), tempfile.TemporaryFile() as file, SimulatedCluster() as cluster:
+        yield cluster, rayrdma.replicated(Jobs).remote(), file.fileno()
+
+
+def outcome(call, *args, **kwargs):
+    try:
+        return call(*args, **kwargs)
+    except Exception as error:
+        return error
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("has_io", [True, False])
+@pytest.mark.parametrize("method", ["plain", "opening", "iterating", "managed", "stubborn", "parent", "endless"])
+def test_a_refused_step_ends_its_call_and_does_its_io_once(method, has_io):
+    with jobs() as (cluster, actor, file):
+        error = outcome(ray.get, actor.run.remote(method, file * has_io), timeout=60)
+        assert isinstance(error, rayrdma.CallCancelled)
+        assert "changes the global finished" in str(error)
+        assert actor.counts() == (0, False, 0)
+        cluster.kill_leader(actor)
+        assert (actor.counts(), os.fstat(file).st_size) == ((0, False, 0), has_io)
+
+
+def test_a_cleanup_that_is_refused_even_when_muted_repeats_no_io():
+    with jobs() as (_, actor, file):
+        outcome(ray.get, actor.run.remote("spoiling", file), timeout=25)
+        assert os.fstat(file).st_size == 1
+
+
+def test_a_call_that_waits_for_the_lock_of_a_muted_one_does_its_io():
+    with jobs() as (_, actor, file):
+        guilty, innocent = actor.run.remote("endless", file), actor.innocent.remote(file)
+        assert isinstance(outcome(ray.get, guilty, timeout=60), rayrdma.CallCancelled)
+        assert (ray.get(innocent, timeout=60), os.fstat(file).st_size) == ("done", 2)
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("method", ["fail", "fail_again", "fail_async", "fail_with_object", "fail_in_task"])
+def test_a_finalizer_of_a_failed_call_is_watched(method):
+    with jobs() as (cluster, actor, file):
+        errors = [outcome(getattr(actor, method), file, False) for _ in range(3)]
+        refusal = outcome(getattr(actor, method), 0, True)
+        cluster.kill_leader(actor)
+        gc.collect()
+        assert "changes the global finished" in str(refusal)
+        assert ([*map(type, errors)], os.fstat(file).st_size) == ([ValueError] * 3, 3)
+        assert "in fail" in errors[0].__notes__[0]
+        assert actor.counts() == (0, False, 0)
