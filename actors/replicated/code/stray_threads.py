@@ -9,6 +9,7 @@ import ctypes
 import sys
 from collections import deque
 from collections.abc import Iterable, Iterator
+from concurrent.futures import thread as pools
 from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar, copy_context
 from enum import Enum
@@ -25,6 +26,7 @@ from rayrdma.actors.replicated.outside.context import IN_METHODS_THREAD
 from rayrdma.replication.serde.values import MSGPACK_TYPES
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.context import current_context
+from rayrdma.replication.state_machine.events import Hook, get_hook
 from rayrdma.replication.state_machine.execution import Execution, StrayThreads
 
 MAX_DEPTH = 8
@@ -40,12 +42,17 @@ _OF_CONSTRUCTOR: ContextVar[list[Thread]] = ContextVar("the threads that the run
 
 @cache
 def install_thread_guard() -> None:
-    """Patch `Thread.start` for good, to record the threads of actors. A method's thread can never call Ray."""
+    """Patch `Thread.start` for good, to record the threads of actors. A method's thread can never call Ray.
+
+    The leader's hook follows those threads, and the work for an executor, whose threads may be older than the call.
+    """
     (cls,) = _THREAD_TYPES
-    start = cls.start
+    start, init_work = cls.start, pools._WorkItem.__init__
 
     @wraps(start)
     def recorded(thread: Thread) -> None:
+        if (hook := get_hook()) is not None and getattr(thread, "_target", None) is not pools._worker:
+            _follow(thread, hook)
         if (machine := current_context(None)) is not None:
             context = copy_context()
             context.run(IN_METHODS_THREAD.set, True)
@@ -56,7 +63,25 @@ def install_thread_guard() -> None:
         _OF_CONSTRUCTOR.get([]).append(thread)
         start(thread)
 
+    @wraps(init_work)
+    def followed(work: Any, *args: Any, **kwargs: Any) -> None:
+        init_work(work, *args, **kwargs)
+        if (hook := get_hook()) is not None:
+            _follow(work, hook)
+
     cls.start = recorded  # type: ignore[assignment, method-assign]
+    pools._WorkItem.__init__ = followed  # type: ignore[assignment, method-assign]
+
+
+def _follow(work: Any, hook: Hook) -> None:
+    """Let a hook follow the ``run`` method of a thread or of an executor's item."""
+    run = hook.for_thread(work.run)
+
+    def run_once(*args: Any) -> None:
+        del work.run  # this cycle would keep the arguments and the result alive
+        run(*args)
+
+    work.run = run_once
 
 
 @contextmanager

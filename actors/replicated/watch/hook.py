@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Callable
+from contextlib import nullcontext
 from dis import opmap
 from functools import cached_property, partial
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
@@ -41,11 +42,13 @@ from rayrdma.actors.replicated.watch.outside_state import (
     ATOMS,
     CACHED,
     MISSING,
+    THREAD_LOCALS,
     Contents,
     Place,
     is_cache,
     is_plain_value,
 )
+from rayrdma.actors.replicated.watch.threads import ThreadWatch
 from rayrdma.actors.replicated.watch.uses import changed_parameters
 from rayrdma.replication.state_machine.events import (
     HOOK_REPLACERS,
@@ -85,6 +88,12 @@ _CHANGING_METHOD = re.compile(
 """If the user's code calls such a method of a library's object, a change of that object is no cache."""
 _BUILDER_PACKAGES = ("sqlalchemy",)
 """Their methods with such names return a new object, and fill the caches of the old one."""
+_THREAD_STARTERS = (
+    "rayrdma.actors.replicated.code.stray_threads",
+    "rayrdma.testing.user_locks",
+    "concurrent.futures.thread",
+)
+"""The modules that lie between a method and `ProfileHook.for_thread`."""
 _SUSPENDS = CO_GENERATOR | CO_COROUTINE | CO_ASYNC_GENERATOR
 _LOOP_JUMPS = frozenset(code for name, code in opmap.items() if "BACKWARD" in name and "NO_INTERRUPT" not in name)
 
@@ -96,6 +105,7 @@ class _Verdicts:
         quiet_code: the ids of the functions that need no attention.
         handlers: by id, what to do when any other function starts.
         quiet_functions, quiet_methods: the compiled ones that are known. A method is a class and a name.
+        names_in_threads: the variables of the user's functions that have run on other threads, by the code's id.
         contents: the latest record of each variable's value.
         caches: that of each cached function's results, by its code.
     """
@@ -105,6 +115,7 @@ class _Verdicts:
         self.quiet_code: set[int] = set()
         self.handlers: dict[int, Callable[[FrameType], object]] = {}
         self.code: list[CodeType] = []  # keeps the ids from being reused
+        self.names_in_threads: dict[int, Names] = {}
         self.quiet_methods: set[tuple[type, str]] = set()
         self.quiet_functions: set[Any] = set()
         self.contents: dict[tuple[int, str], Contents] = {}
@@ -131,6 +142,7 @@ class ProfileHook(Hook):
         self._may_store = False  # whether a function that may store has started before that record
         self._frames = FrameWatch()
         self._leftovers: dict[Leftovers, None] = {}  # those of the classes whose code the command has run
+        self._threads: ThreadWatch | None = None  # if the command has handed work to any
         self._inputs: Counter[str] = Counter()
         self._change = ""  # one that was found before the command's end
         self._verdicts = _Verdicts(object)
@@ -154,6 +166,43 @@ class ProfileHook(Hook):
     def on_lost(self) -> None:
         self._flag("loses the profile hook, so that nothing shows what else it does")
         self._change = self._change or _UNWATCHED
+
+    def for_thread(self, function: Callable[..., Any]) -> Callable[..., Any]:
+        frame = _getframe(1)
+        while frame.f_back and frame.f_globals.get("__name__") in _THREAD_STARTERS:
+            frame = frame.f_back
+        if not self._is_for_method(frame):  # a logger's threads, for example, may change any variable
+            return function
+        if self._threads is None:
+            self._threads = ThreadWatch(partial(self._enter_in_thread, self._verdicts), self.on_lost)
+            # From now on the threads share the record. Other commands do not pay for a lock.
+            vars(self)["_inspect"] = partial(_call_with_lock, self._threads.lock, self._inspect)
+        return self._threads.for_thread(function)
+
+    def _enter_in_thread(self, verdicts: _Verdicts, frame: FrameType) -> bool:
+        """Record the variables of a function that starts on another thread. Return False if a later start may count."""
+        if verdicts.known.origin(frame.f_globals.get("__name__")) is not Origin.USER:
+            return True
+        if not _CALLERS.is_method_calling(frame):  # an import or a logger has called it
+            return False
+        with_headroom(self._inspect_again, self._add_variables_in_thread, (verdicts, frame))
+        return True
+
+    def _add_variables_in_thread(self, verdicts: _Verdicts, frame: FrameType) -> None:
+        code = frame.f_code
+        if (names := verdicts.names_in_threads.get(id(code))) is None or names.missing_modules:
+            names = verdicts.names_in_threads[id(code)] = Names(code, frame.f_globals, verdicts.cls, verdicts.known)
+            # The record of a ``threading.local`` must be that of the command's own thread.
+            for key, variable in [*names.variables.items()]:
+                if issubclass(type(variable.place.read()), THREAD_LOCALS):
+                    del names.variables[key]
+        # Only the frames of the command's own thread can be followed, so this passes none of the function.
+        self._entered[names] = self._add_variables(names, _getframe())
+
+    def _end_threads(self, threads: ThreadWatch) -> None:
+        threads.end()
+        self._threads = None
+        del vars(self)["_inspect"]
 
     def _add_class(self, cls: type) -> _Verdicts:
         if len(self._by_class) >= MAX_CLASSES:
@@ -523,13 +572,14 @@ class ProfileHook(Hook):
     def excuse(self, function: Callable[[], T]) -> T:
         """Call a blocking step, which may change the variables that the method names."""
         entered, skipped, frame = self._entered, self._skipped, _getframe()
-        self._change = self._undo()
+        with nullcontext() if self._threads is None else self._threads.lock:
+            self._change = self._undo()
         try:
             self._skipped = frame
             return function()
         finally:
             self._skipped = skipped
-            for names in entered:
+            for names in [*entered]:
                 self._inspect(self._add_variables, names, frame)
             self._entered = entered
 
@@ -544,6 +594,8 @@ class ProfileHook(Hook):
 
     def undo_changes(self) -> str:
         """End a command. Undo what it has changed outside the instance, and return the first change with its remedy."""
+        if self._threads is not None:
+            self._end_threads(self._threads)
         if self.has_overflowed:
             self.has_overflowed = False
             if not (change := self.undo_changes()):  # the refusal of a flagged call would warn of its I/O
@@ -563,6 +615,11 @@ class ProfileHook(Hook):
         self._changes, self._entered, self._importing, self._change = None, {}, [], ""
         change = changes.undo() if changes else ""
         return earlier or change
+
+
+def _call_with_lock(lock: Any, function: Callable[..., object], *args: Any) -> None:
+    with lock:
+        function(*args)
 
 
 def _options_set_by(function: str) -> str:

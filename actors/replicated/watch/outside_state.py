@@ -58,7 +58,7 @@ _BOUND_METHODS = MethodType, BuiltinFunctionType, MethodWrapperType
 _TRANSPARENT = *_ALL_CONTAINERS, *_BOUND_METHODS, partial, FunctionType, CACHED
 """What these hold belongs to whoever holds them."""
 _VALUE_MODULES = "datetime", "decimal", "fractions", "re", "uuid"
-_THREAD_LOCALS = (_thread._local,)
+THREAD_LOCALS = (_thread._local,)
 """A simulation replaces a global that is this class, but not the instances that the user has."""
 _HOLDER_PACKAGES = "argparse", "collections", "configparser", "csv", "sortedcontainers"
 """Their objects only hold the user's values, and so have no caches."""
@@ -430,7 +430,7 @@ def _is_compared(name: object) -> bool:
 
 def _dict_of(part: Any) -> dict[str, Any] | None:
     # Only its own lookup finds the attributes that a ``threading.local`` has for this thread.
-    lookup: Any = next((kind for kind in _THREAD_LOCALS if isinstance(part, kind)), object).__getattribute__
+    lookup: Any = next((kind for kind in THREAD_LOCALS if isinstance(part, kind)), object).__getattribute__
     with suppress(AttributeError):
         return found if type(found := lookup(part, "__dict__")) is dict else None
     return None
@@ -453,4 +453,4 @@ def _held_attributes(kind: type) -> list[str]:
 
 def _is_holder(kind: type) -> bool:
     package = str(kind.__module__).partition(".")[0]
-    return kind in (SimpleNamespace, *_THREAD_LOCALS, Members) or package in _HOLDER_PACKAGES
+    return kind in (SimpleNamespace, *THREAD_LOCALS, Members) or package in _HOLDER_PACKAGES

@@ -55,6 +55,10 @@ class Hook:
     def on_lost(self) -> None:
         """Handle the end of a run during which this hook was removed or replaced."""
 
+    def for_thread(self, function: Callable[..., Any]) -> Callable[..., Any]:
+        """Return what another thread is to call in the place of a function that this thread hands to it."""
+        return function
+
 
 class _Thread(_local):
     """A thread's hook, and on Python 3.11 the profile function that it has displaced."""
@@ -64,8 +68,8 @@ class _Thread(_local):
 
 
 _thread = _Thread()
-_runs: set[object] = set()
-"""A token for each `run_with_hook` that has not ended, in any thread."""
+_runs: dict[object, Hook] = {}
+"""The hook of each `run_with_hook` that has not ended, in any thread, by a token."""
 
 
 def run_with_hook(hook: Hook, function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
@@ -77,17 +81,24 @@ def run_with_hook(hook: Hook, function: Callable[..., Any], args: Any, kwargs: A
 def _run(hook: Hook, function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
     outer, token = get_hook(), object()
     try:
-        _runs.add(token)
+        _runs[token] = hook
         set_hook(hook)
         return function(*args, **kwargs)
     finally:
         is_lost = get_hook() is not hook
         set_hook(None)
-        _runs.discard(token)
+        _runs.pop(token, None)
         if is_lost:
             hook.on_lost()
         if outer is not None:
             set_hook(outer)
+
+
+def give_up_runs(hook: Hook) -> None:
+    """Let the events be switched off although a hook's runs continue, as those of a daemon thread do for ever."""
+    for token, each in _runs.copy().items():
+        if each is hook:
+            _runs.pop(token, None)
 
 
 HOOKED_CALLER = _run.__code__

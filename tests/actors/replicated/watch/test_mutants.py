@@ -1,10 +1,12 @@
 """The tests of the hook fail if one of its rules is removed."""
 
 import csv
+import gc
 import importlib
 import os
 import platform
 import queue
+import warnings
 from functools import partial
 from pathlib import Path
 
@@ -17,12 +19,14 @@ from rayrdma.laboratory.mutants.diff import read_patches
 from tests.actors.replicated.watch import (
     outside_idioms,
     test_bad_input,
+    test_cleanup,
     test_cost,
     test_documents,
     test_guard,
     test_holdings,
     test_hook,
     test_process_values,
+    test_threads,
 )
 from tests.simulation.mutants.mutant import Mutant
 from tests.simulation.test_execution_rules import install
@@ -40,6 +44,18 @@ def is_flagged(function):
     assert leader.sessions.flagged
 
 
+def is_refused(method):
+    assert test_bad_input.verdict(method, "") == "refused"
+
+
+def opens_once():
+    with warnings.catch_warnings(action="ignore", category=ResourceWarning):  # the guard lets no file be closed
+        try:
+            test_cleanup.test_a_refused_step_ends_its_call_and_does_its_io_once("opening", True)
+        finally:
+            gc.collect()
+
+
 def with_monkeypatch(test, *args):
     with pytest.MonkeyPatch.context() as monkeypatch:
         test(*args, monkeypatch)
@@ -47,11 +63,23 @@ def with_monkeypatch(test, *args):
 
 undoes_stock = test_holdings.test_so_is_one_of_a_class_attribute_or_a_default
 SCENARIOS = {
-    "replaced_hook": lambda: test_bad_input.verdict("replacing_for_a_while", "") == "refused" or pytest.fail(),
+    "replaced_hook": partial(is_refused, "replacing_for_a_while"),
     "lost_hook": test_bad_input.test_a_call_that_catches_an_interrupt_is_refused_whatever_it_raises,
     "overflow": partial(test_bad_input.test_a_method_is_still_watched_after_a_recursion_error, "converting"),
     "deep_read": test_bad_input.test_a_read_cannot_change_the_state_after_a_recursion_error,
     "deep_stack": test_bad_input.test_no_depth_of_the_stack_hides_a_change,
+    "repeated_cleanup": partial(test_cleanup.test_a_refused_step_ends_its_call_and_does_its_io_once, "plain", True),
+    "refused_cleanup": partial(test_cleanup.test_a_refused_step_ends_its_call_and_does_its_io_once, "plain", False),
+    "discarded_cleanup": partial(test_cleanup.test_a_refused_step_ends_its_call_and_does_its_io_once, "plain", False),
+    "postponed_cleanup": test_cleanup.test_a_cleanup_that_is_refused_even_when_muted_repeats_no_io,
+    "muted_file": opens_once,
+    "muted_result": partial(test_cleanup.test_a_refused_step_ends_its_call_and_does_its_io_once, "stubborn", False),
+    "muted_child": partial(test_cleanup.test_a_refused_step_ends_its_call_and_does_its_io_once, "iterating", True),
+    "failed_method": partial(test_cleanup.test_a_finalizer_of_a_failed_call_is_watched, "fail"),
+    "failed_coroutine": partial(test_cleanup.test_a_finalizer_of_a_failed_call_is_watched, "fail_async"),
+    "failed_task": partial(test_cleanup.test_a_finalizer_of_a_failed_call_is_watched, "fail_in_task"),
+    "thread": partial(test_threads.test_a_change_on_a_thread_is_refused_and_undone, "threaded"),
+    "thread_of_a_logger": partial(test_threads.test_the_threads_of_a_step_or_a_logger_may_change_a_global, "logging"),
     "inside_a_hook": test_guard.test_a_copy_that_is_discarded_inside_a_hook_has_no_effect,
     "own_work": test_bad_input.test_what_rayrdma_calls_for_its_own_work_is_not_watched,
     "named_client": lambda: test_bad_input.verdict("draw", "") == "flagged" or pytest.fail("it was replayed"),
