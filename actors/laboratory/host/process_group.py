@@ -251,6 +251,7 @@ class ProcessGroup:
             self._faults,
             shared_state_of(self._scenario.protocol),
             self._limit_s if awaits_restarts else 0.0,
+            has_links=self._scenario.links is not None,
         )
         self._instance = instance
         return self._scheduler

@@ -7,7 +7,7 @@ import os
 from collections.abc import Callable, Collection, Iterable, Mapping
 from time import monotonic
 
-from rayrdma.actors.laboratory.host.agenda import Agenda
+from rayrdma.actors.laboratory.host.agenda import HAS_ALARM, Agenda
 from rayrdma.actors.laboratory.host.connections import HostConnections
 from rayrdma.actors.laboratory.host.faults import HostFaults
 from rayrdma.actors.laboratory.host.hosted_process import HostedProcess
@@ -33,6 +33,7 @@ class Scheduler:
 
     Args:
         awaits_restarts_s: a process that has returned still counts as running if it restarts before this time.
+        has_links: whether the run has `Links`.
 
     Attributes:
         turns: the number of turns that have started.
@@ -54,6 +55,7 @@ class Scheduler:
         faults: HostFaults,
         shared_state: SharedState,
         awaits_restarts_s: float,
+        has_links: bool,
     ) -> None:
         self.processes = processes
         self.router = router
@@ -71,6 +73,9 @@ class Scheduler:
         self._running = self.unfinished.copy()
         self._alive = {*processes}
         self._awaits_restarts_s = awaits_restarts_s
+        # With links, every event has a due time. On a busy node, a host that sleeps until then gets its core back at
+        # once, whereas one that has yielded it waits for several time slices.
+        self._prefers_sleep = has_links and HAS_ALARM
         self._agenda = agenda
         self._connections = connections
         self._faults = faults
@@ -89,7 +94,7 @@ class Scheduler:
             due = self._collect_events()
             self._give_turns(due, deadline)
             self.flush()
-            if due and not self._agenda.ready:
+            if due and not (self._agenda.ready or self._prefers_sleep):
                 os.sched_yield()  # ZeroMQ's thread may need this core to send
             self._account(due)  # only now, so that counting delays no message
             if progress != self._progress():
@@ -269,7 +274,10 @@ class Scheduler:
         descriptors = [link.descriptor for link in self._connections.links if link.is_waiting]
         must_poll = bool(self._awaiting_device) or None in descriptors
         self._idle_spins += 1
-        if seconds < POLL_INTERVAL_S / 2 or (must_poll and self._idle_spins < MAX_IDLE_SPINS):
+        if self._prefers_sleep and seconds <= WAKE_UP_S:
+            return None
+        is_imminent = seconds < POLL_INTERVAL_S / 2 and not self._prefers_sleep
+        if is_imminent or (must_poll and self._idle_spins < MAX_IDLE_SPINS):
             return os.sched_yield()  # with fewer cores than hosts, another one may have work to do
         # Nothing signals that a full link has space again.
         longest = POLL_INTERVAL_S if must_poll or self.router.channel.unsent else MAX_SLEEP_S

@@ -41,7 +41,7 @@ def merge_samples(books: Sequence[SampleBook]) -> SampleBook:
     for book in books:
         for samples in book.values():
             # A host that has reported in the middle of a turn may have been adding to the columns.
-            complete = min(map(len, (samples.times, samples.processes, samples.values)))
+            complete = min(len(samples.times), len(samples.processes), len(samples.values))
             del samples.times[complete:], samples.processes[complete:], samples.values[complete:]
         merged.merge(book)
     for samples in merged.values() if len(books) > 1 else ():

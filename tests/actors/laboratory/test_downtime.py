@@ -17,6 +17,7 @@ def story(observation):
     return [type(event) for event in kinds(observation, WentDown, CameUp, Restarted)]
 
 
+@pytest.mark.sampled
 @layouts
 @pytest.mark.parametrize("links", [None, Links(5, cpu=0.1)], ids=["no links", "links"])
 def test_a_process_misses_the_messages_of_its_downtime_and_restarts_with_its_stable_storage(groups, links):

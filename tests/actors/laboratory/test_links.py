@@ -159,6 +159,7 @@ def test_an_operation_takes_effect_while_its_process_is_paused():
     assert len(kinds(observed(scenario, [0]), TookEffect)) == 1
 
 
+@pytest.mark.sampled
 @layouts
 def test_news_of_a_crash_takes_the_latency_and_slow_links_depose_nobody(groups):
     async def follow(process):
@@ -189,7 +190,7 @@ class Unanswered(Protocol):
 @pytest.mark.slow
 @pytest.mark.live
 @pytest.mark.parametrize("per_actor", [1, 3])
-def test_a_round_comes_to_rest_after_losses_but_not_while_a_message_is_on_its_link(on_ray, per_actor):
+def test_a_round_comes_to_rest_only_when_its_links_are_empty(on_ray, per_actor):
     run = RunConfig("ray", links=Links(1500, loss=0.5), trace=True, timeout=100)
     result = Experiment(Unanswered, scaling=ScalingConfig(processes_per_actor=per_actor), run=run).run()
     assert result.verdict == "blocked"

@@ -8,7 +8,7 @@ import pytest
 from rayrdma import Sweep
 from rayrdma.laboratory.studies.sweep import api, page
 from rayrdma.laboratory.studies.sweep.pools import local_pool
-from tests.laboratory.studies.sweep import protocols
+from tests.laboratory.studies.sweep import measured, protocols
 
 pytestmark = [pytest.mark.live, pytest.mark.slow, pytest.mark.usefixtures("on_ray")]
 FAILS = f"{protocols.__file__}:Fails"
@@ -36,6 +36,16 @@ def test_live_points_have_times_and_costs(tmp_path):
     assert decided.first_messages >= 3 + 2  # a request to all, and the replies of both survivors
     assert 0 < decided.seconds < 3
     assert Sweep(["paxos"], processes=[3], fractions=[0.3, 0.6], engine="ray", timeout=31).run(tmp_path).new_runs == 0
+
+
+@pytest.mark.parametrize("engine", ["sim", "ray"])
+def test_axes_links_and_a_behaviour_reach_the_cluster_and_the_samples_return(engine, tmp_path):
+    options = {"vary": {"k": [2, 3]}, "links": "latency=2ms", "duration": "2s", "engine": engine}
+    swept = Sweep([f"{measured.__file__}:Pinger"], processes=[3], byzantine=f"p2:{measured.__file__}:Liar", **options)
+    table = pandas.read_csv(swept.run(tmp_path).table)
+    columns = ["verdict", "doubled", "value.count", "value.p50", "value.max"]
+    assert table[columns].to_numpy().tolist() == [["done", 4, 6, 2, 99], ["done", 6, 6, 3, 99]]
+    assert all((tmp_path / name).is_file() for name in table.samples)
 
 
 def test_a_live_point_that_fails_is_a_row(tmp_path):

@@ -126,9 +126,7 @@ class Ticking(Protocol):
 @pytest.mark.slow
 @pytest.mark.live
 @pytest.mark.parametrize("per_actor", [1, 3])
-def test_a_duration_outlasts_the_decisions_and_the_timeout_and_keeps_a_crashed_ones_samples(
-    on_ray, per_actor, tmp_path
-):
+def test_a_duration_outlasts_the_decisions_and_the_timeout(on_ray, per_actor, tmp_path):
     run = RunConfig("ray", duration="2s", timeout=1, storage=tmp_path)
     scaling = ScalingConfig(processes_per_actor=per_actor)
     result = Experiment(Ticking, scaling=scaling, run=run, faults=[Crash(process=1, at="1s")]).run()
