@@ -145,7 +145,15 @@ class Sweep:
         elif isinstance(timeout, Real):
             timeout = float(timeout)
         settings = Settings(
-            *(engine, Faults(crash, pause, partition, byzantine), schedule, memories, transport, timeout, max_events),
+            *(
+                engine,
+                Faults(crash or "random", pause, partition, byzantine),
+                schedule,
+                memories,
+                transport,
+                timeout,
+                max_events,
+            ),
             machines=machines,
             duration=None if duration is None else read_duration(duration),
             links=None if links is None else read_links(links),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 import textwrap
 from collections.abc import Sequence
 from typing import Any, NamedTuple, TypeVar
@@ -41,6 +42,8 @@ CHARACTERS_PER_IN = 16
 MAX_TITLE_CHARACTERS = 28
 MAX_PANELS = 12
 """A figure has at most this many panels, evenly spread over those that the sweep could fill."""
+_UNBROKEN = re.compile(r"\d (ms|µs|s|Gbit/s)\b| = ")
+"""The parts of a caption that stay on one line."""
 
 Style = dict[str, Any]
 """The arguments of a curve's `Line2D`."""
@@ -101,6 +104,7 @@ def canvas(width: float, height: float, entries: Legend, caption: str) -> tuple[
     fits_one_line = sum(len(label) + 8 for label in labels) <= characters
     columns = len(labels) if fits_one_line else max(1, characters // (max(map(len, labels)) + 8))
     legend_in = LINE_HEIGHT_IN * (math.ceil(len(labels) / columns) + "".join(labels).count("\n")) + 0.08
+    caption = _UNBROKEN.sub(lambda found: found[0].replace(" ", "\N{NO-BREAK SPACE}"), caption)
     text = textwrap.wrap(caption, int(characters * 1.25))
     below_in = legend_in + 0.8 * LINE_HEIGHT_IN * len(text) + 0.06
     figure = Figure(figsize=(width, height + below_in))

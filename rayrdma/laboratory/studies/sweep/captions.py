@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from rayrdma.laboratory.faults.plan import After, Crash, Down, Pause, Restart
 from rayrdma.laboratory.links import Links
 from rayrdma.laboratory.results.quantities import format_count
 from rayrdma.laboratory.sites import Sites
 
+from .faults import CHOICES, MAX_NAMED_PARTIES
 from .grid import Grid
 from .labels import OF_LINKS, TIME
 from .rows import Row
@@ -54,10 +56,27 @@ def describe_conditions(grid: Grid) -> str:
         costs = ", ".join(_describe_links(settings.links or Links(), varied))
         model = "a model, added to the real ones" if settings.engine == LIVE else "a model"
         sentences.append(f"The links' costs are {model}{': ' * bool(costs)}{costs}.")
-    if faults := "; ".join(f"{name} {text}" for name, text in settings.faults.others.items()):
+    if faults := _describe_faults(grid):
         is_long = len(faults) > MAX_FAULT_CHARACTERS
         sentences.append(f"Faults: {faults[:MAX_FAULT_CHARACTERS]}{'...' if is_long else '.'}")
     return join_sentences(*sentences)
+
+
+def _describe_faults(grid: Grid) -> str:
+    """Describe the faults in words if each has a mark that says all about it, and otherwise as their options."""
+    faults = grid.settings.faults
+    timed = faults.timed(0)
+    has_marks = all(isinstance(each, Crash | Restart | Down | Pause) and _is_later(each) for each in timed)
+    if not has_marks or faults.byzantine or faults.fraction_set not in CHOICES or len(timed) > MAX_NAMED_PARTIES:
+        return " ".join(f"--{name} {text}" for name, text in faults.others.items())
+    return "; ".join(
+        f"{text} at {TIME.format(start)}" if end is None else f"{text} from {TIME.format(start)} to {TIME.format(end)}"
+        for start, end, text in grid.marks
+    )
+
+
+def _is_later(fault: Crash | Restart | Down | Pause) -> bool:
+    return not isinstance(fault.at, After) and fault.at > 0
 
 
 def _describe_links(links: Links, varied: Sequence[str]) -> Iterator[str]:

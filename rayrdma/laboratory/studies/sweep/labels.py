@@ -45,8 +45,11 @@ OF_SERVICES = {
     "latency_p50": Quantity("Median latency", MS),
     "latency_p99": Quantity("99th percentile of latency", MS),
     "longest_outage": Quantity("Longest outage", MS),
+    "unanswered": Quantity("Unanswered requests"),
     "clients": Quantity("Clients"),
     "rate": Quantity("Offered load", "requests/s"),
+    "retry": Quantity("Timeout of a client", MS),
+    "value_bytes": Quantity("Size of a value", "bytes"),
 }
 """The metrics, the sample and the load of a `Service`."""
 OF_LINKS = {

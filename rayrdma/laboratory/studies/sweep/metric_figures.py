@@ -28,8 +28,8 @@ METRIC, THROUGHPUT_LATENCY = "metric", "throughput-latency"
 MEDIANS = "Medians of the runs; bars from the 10th to the 90th percentile."
 LOADS = "clients", "rate"
 LATENCY_PANELS = {"latency_p50": "median", "latency_p99": "99th percentile"}
-MIN_LABEL_DISTANCE = 0.11
-"""The distance between two labelled points, as a share of the panel's size."""
+MIN_LABEL_DISTANCE, MIN_MARKER_DISTANCE = 0.09, 0.04
+"""How far a labelled point is from any other, and from a higher marker, as a share of the panel's size."""
 Measure = Callable[[Row], float | None]
 Estimator = Callable[[Sequence[Row], Callable[[Row], float]], list[Estimate]]
 
@@ -177,10 +177,12 @@ def _label_points(axes: Axes, along: Dimension, paths: Sequence[tuple[Curve, Pat
     names = {position: value for value, position in along.positions.items()}
     ends = [(curve, point) for curve, path in paths for point in (*path[-1:], *path[:1])]
     to_panel = axes.transScale + axes.transLimits
+    markers = [to_panel.transform((x.value, y.value)).tolist() for _, path in paths for x, y in path]
     taken: list[Sequence[float]] = []
     for curve, (x, y) in [*ends, *((curve, point) for curve, path in paths for point in path[1:-1])]:
         place = to_panel.transform((x.value, y.value)).tolist()
-        if all(math.dist(place, other) >= MIN_LABEL_DISTANCE for other in taken):
+        is_crowded = any(0 < math.dist(place, other) < MIN_MARKER_DISTANCE and other[1] > place[1] for other in markers)
+        if not is_crowded and all(math.dist(place, other) >= MIN_LABEL_DISTANCE for other in taken):
             taken.append(place)
             text = format_tick(x.x) if along.is_numeric else names[x.x]
             # A curve runs to the right and then up, so the upper left of a point is free.

@@ -28,7 +28,7 @@ MAX_TIMELINE_PANELS = 3
 MAX_MARKS = 8
 MAX_LABEL_CHARACTERS = 20
 LOG_RATIO = 30
-"""Single values have outliers, so their axis stays linear for longer than that of a metric."""
+"""The mean of a short interval has outliers, so its axis stays linear for longer than others do."""
 BANDS = "Bands: the 10th to the 90th percentile of the single runs."
 
 
@@ -101,7 +101,7 @@ def _cdf(view: View, arrangement: Arrangement, panels: _Panels, quantity: Quanti
             x = band.x * quantity.factor
             axes.fill_between(x, band.low, band.high, step="post", color=style["color"], alpha=0.18, lw=0)
             axes.step([x[0], *x], [0, *band.value], where="post", **style)
-    scale_measured(grid[0].xaxis, (end * quantity.factor for end in ends), LOG_RATIO)
+    scale_measured(grid[0].xaxis, (end * quantity.factor for end in ends))
     grid[0].set_ylim(-0.02, 1.03)
     grid[0].yaxis.set_major_formatter(PercentFormatter(1, decimals=0))
     return figure

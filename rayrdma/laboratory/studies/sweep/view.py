@@ -15,6 +15,7 @@ from .grid import Grid
 from .labels import Quantity, quantity_named
 from .rows import SUCCESSES, Row
 
+ENDED = *SUCCESSES, BLOCKED
 MAX_NAMES = 24
 """Figures are drawn for this many metrics, and as many samples. The table has the others."""
 
@@ -31,7 +32,7 @@ class View:
     def __init__(self, rows: Sequence[Row], grid: Grid) -> None:
         self.rows = rows
         self.grid = grid
-        self.ended = [row for row in rows if row.verdict in (*SUCCESSES, BLOCKED)]
+        self.ended = [row for row in rows if row.verdict in ENDED]
         self.is_of_service = any(protocol.is_service for protocol in grid.protocols.values())
         self.series = series_dimension(rows)
         dimensions = [*list_dimensions(rows, grid.axes, self.is_of_service)]
@@ -45,9 +46,10 @@ class View:
 
     def caption(self, arrangement: Arrangement, *notes: str, counts_all: bool = False) -> str:
         """Return a figure's caption. Unless the figure ``counts_all`` runs, it says which are left out."""
-        verdicts = Counter(row.verdict for row in self.rows if row.verdict not in SUCCESSES)
-        blocked = verdicts.pop(BLOCKED, 0)
-        left_out = ", ".join(f"{count} {verdict}" for verdict, count in verdicts.items())
+        blocked = sum(row.verdict == BLOCKED for row in self.rows)
+        whose = " ({})" if len(self.grid.protocols) > 1 else ""
+        others = Counter((row.verdict, row.protocol) for row in self.rows if row.verdict not in ENDED)
+        left_out = ", ".join(f"{count} {verdict}{whose.format(name)}" for (verdict, name), count in others.items())
         return join_sentences(
             describe_method(self.rows, arrangement.subject, self._constants),
             describe_conditions(self.grid),

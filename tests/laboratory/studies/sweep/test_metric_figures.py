@@ -45,7 +45,7 @@ def draw(tmp_path, monkeypatch):
 
 
 def caption(figure):
-    return figure.subfigs[1].texts[0].get_text().replace("\n", " ")
+    return " ".join(figure.subfigs[1].texts[0].get_text().split())
 
 
 def legend(figure):
@@ -72,7 +72,7 @@ def test_each_protocol_has_a_curve_and_the_caption_counts_the_runs_that_are_left
     figure = draw(Pinger, Checked, vary={"k": [1, 2, 3]})["metric-doubled"]
     assert legend(figure) == ["pinger", "checked"]
     assert curves(figure.axes[0]) == [[(1, 2), (2, 4), (3, 6)], [(1, 2), (3, 6)]]
-    assert "Runs left out: 1 violated" in caption(figure)
+    assert "Runs left out: 1 violated (checked)" in caption(figure)
     assert "model" not in caption(figure)
 
 
@@ -83,7 +83,12 @@ def test_a_timeline_marks_the_faults_and_is_drawn_again_from_the_saved_rows(draw
         (axes,) = figures["timeline-value"].axes
         assert [text.get_text() for text in axes.texts] == ["p0 down"]
         assert [(x, y) for x, y in curves(axes)[0][::2] if y] == [(1, 1000), (11, 1000), (41, 1000)]
-        assert "Faults: crash p0@15ms-35ms:down" in caption(figures["timeline-value"])
+        assert "Faults: p0 down from 15 ms to 35 ms." in caption(figures["timeline-value"])
+
+
+def test_a_fault_without_a_time_is_in_the_caption_as_its_option(draw):
+    figure = draw(Pinger, processes=[3], crash="p2@send:1", byzantine="p1:silent", vary={"k": [1, 2]})["metric-doubled"]
+    assert "Faults: --crash p2@send:1 --byzantine p1:silent." in caption(figure)
 
 
 def test_a_metric_without_any_value_has_no_figure(draw):
