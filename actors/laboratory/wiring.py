@@ -22,9 +22,10 @@ FIRST_INSTANCE = 1
 def has_common_start(scenario: Scenario) -> bool:
     """Return whether all hosts create their processes before a round starts, and time their faults from that start.
 
-    That costs a call in each round, so it is only done where the start-up would shorten a duration or a downtime.
+    That costs a call in each round, so it is only done where times matter: with a duration, links or a downtime.
     """
-    return scenario.duration is not None or any(isinstance(fault, Down) for fault in scenario.faults)
+    is_timed = scenario.duration is not None or scenario.links is not None
+    return is_timed or any(isinstance(fault, Down) for fault in scenario.faults)
 
 
 @dataclass(frozen=True)
