@@ -21,7 +21,7 @@ from rayrdma.laboratory.simulator.explore.search import Search
 from rayrdma.model.equality import value_key
 from tests.ray_home import use_ray_home
 
-from .generate import generate
+from .generate import TIMED_TWISTS, generate
 
 MAX_EVENTS = 600
 SCHEDULES, RESTART_SCHEDULES = 12, 60
@@ -37,7 +37,10 @@ class Failed(NamedTuple):
 def _experiment(case, reference, engine, machines=None):
     scaling = ScalingConfig(case.processes, case.memories, processes_per_actor=case.per_actor, machines=machines)
     timeout = ENDLESS_TIMEOUT_S if case.twist in ("endless", "settles and beats") else TIMEOUT_S
-    config = RunConfig(engine, seed=case.seed, timeout=timeout, max_events=MAX_EVENTS if engine == "sim" else None)
+    limit = MAX_EVENTS if engine == "sim" else None
+    config = RunConfig(
+        engine, seed=case.seed, timeout=timeout, max_events=limit, links=case.links, duration=case.duration
+    )
     faults = [fault(1 if engine == "sim" else SECONDS_PER_DELAY) for fault in case.faults]
     return Experiment(reference, scaling=scaling, run=config, faults=faults)
 
@@ -93,14 +96,15 @@ def _comparable(case, result):
     """Return the parts of a result that no schedule can change."""
     if isinstance(result, Failed):
         return result.reason
-    if result.verdict not in ("decided", "blocked"):
+    if result.verdict not in ("decided", "blocked", "done"):
         return result.verdict
     decisions = {
         process: value_key(value) if case.is_determined else None for process, value in result.decisions.items()
     }
     # A message that is sent to a process that goes on may or may not precede the end of the round.
     messages = None if case.twist == "heartbeats" else result.costs.messages
-    return result.cause, decisions, result.slots, len(result.never_struck), messages
+    samples = {name: sorted(zip(each.processes, each.values, strict=True)) for name, each in result.samples.items()}
+    return result.cause, decisions, result.slots, len(result.never_struck), messages, samples
 
 
 def differences(seed, folder, on_ray=False, machines=None):
@@ -116,7 +120,8 @@ def differences(seed, folder, on_ray=False, machines=None):
     else:
         found += (f"the search {line}" for line in _wrong_search(case, reference, simulated))
         # The explorer may put a restart after the decision, where a broken recovery does no harm.
-        if case.twist != "broken recovery" and (verdict := _explored_verdict(case, reference)) != case.verdict:
+        is_independent = case.twist not in ("broken recovery", *TIMED_TWISTS)
+        if is_independent and (verdict := _explored_verdict(case, reference)) != case.verdict:
             found.append(f"an explored schedule is {verdict}, not {case.verdict}")
     return [f"seed {seed} ({case.twist}): {line}" for line in found]
 

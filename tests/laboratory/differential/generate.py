@@ -8,7 +8,7 @@ import random
 from dataclasses import dataclass, field
 from textwrap import indent
 
-from rayrdma import After, Byzantine, Crash, Pause, Restart
+from rayrdma import After, Byzantine, Crash, Down, Links, Pause, Restart
 
 # The declared type, the expression that packs `value`, and the one that unpacks `got`. Most change what they get, and
 # some depend on the conversion to the declared type.
@@ -97,10 +97,14 @@ SHARING = [
 TWISTS = (
     "none", "error", "sharing", "dissent", "hasty", "returns", "hangs", "settles", "endless", "own slots", "slots",
     "dicts", "heartbeats", "lingers", "late", "restart", "broken recovery", "too many faults", "unused fault",
-    "accident", "error", "unsettles", "settles and beats",
+    "accident", "error", "unsettles", "settles and beats", "down", "joins late", "misses a message", "loses all",
+    "resends", "duration",
 )  # fmt: skip
 LATE_DELAYS = 1000
 """How much later than the others a late process decides. On Ray a delay of `sleep` is a millisecond."""
+DURATION = 1000
+TIMED_TWISTS = "misses a message", "loses all", "duration"
+"""Their verdicts depend on when a fault strikes or on what is lost, which a search chooses for itself."""
 
 SOURCE = """\
 import os
@@ -179,10 +183,12 @@ class Case:
     search: str = "done"
     is_determined: bool = True
     not_first: int | None = None
+    links: Links | None = None
+    duration: int | None = None
 
     @property
     def exit_code(self):
-        return 2 if self.twist == "unused fault" else {"decided": 0, "violated": 1}.get(self.verdict, 2)
+        return 2 if self.twist == "unused fault" else {"decided": 0, "done": 0, "violated": 1}.get(self.verdict, 2)
 
 
 def generate(seed):
@@ -191,14 +197,14 @@ def generate(seed):
     twist, n = TWISTS[seed % len(TWISTS)], rng.randint(3, 4)
     case = Case(seed, twist, n, rng.choice((1, 3, 3)), rng.choice((1, 2, n)))
     culprit, bystander, leader = rng.sample(range(n), 3)
-    if twist in ("late", "accident"):
+    if twist in ("late", "accident", "joins late", "resends"):
         culprit = leader
     names = [*MESSAGE_STAGES, *MEMORY_STAGES]
-    if twist in ("restart", "broken recovery"):  # a restart loses messages
+    if twist in ("restart", "broken recovery", "down", "resends"):  # each of these loses messages
         names = [*MEMORY_STAGES]
     elif twist == "hasty":  # the culprit takes no part
         names = ["broadcast", *MEMORY_STAGES]
-    elif twist in ("late", "accident"):  # nobody can decide before the leader has spoken
+    elif twist in ("late", "accident", "joins late", "misses a message", "loses all"):  # all must hear the leader
         names = ["broadcast"]
     stages = [rng.choice(names) for _ in range(rng.randint(1, 3))]
     case.is_determined = "swap" not in stages
@@ -207,6 +213,7 @@ def generate(seed):
     start, end = _twist(case, rng, culprit, attributes)
     _add_faults(case, rng, stages, bystander, leader)
     case.source = _write(case, rng, stages, leader, attributes, start, end)
+    _add_links(case, rng)
     return case
 
 
@@ -262,19 +269,35 @@ def _twist(case, rng, culprit, attributes):
             # It claims the fewest delays, so only a clock shows that it is not the first.
             late = f"await process.sleep({LATE_DELAYS})\nreturn process.decide(value, depth=0)"
             end, case.not_first = by_culprit(late, end), culprit
-        case "restart" | "broken recovery":
+        case "restart" | "broken recovery" | "down":
             attributes["recovers"] = True
-            again = "pass" if case.twist == "restart" else "await process.event()"
+            again = "await process.event()" if case.twist == "broken recovery" else "pass"
             start = by_culprit(
                 f'if process.stable:\n    {again}\nelse:\n    process.stable["began"] = True\n'
                 f"    await process.sleep({5 * LATE_DELAYS})"
             )
-            case.faults.append(lambda delay: Restart(culprit, 100 * delay))
-            if rng.random() < 0.5:
-                case.faults.append(lambda delay: Pause(culprit, 50 * delay, 300 * delay))
+            if case.twist == "down":
+                case.faults.append(lambda delay: Down(culprit, 100 * delay, 300 * delay))
+            else:
+                case.faults.append(lambda delay: Restart(culprit, 100 * delay))
+                if rng.random() < 0.5:
+                    case.faults.append(lambda delay: Pause(culprit, 50 * delay, 300 * delay))
             case.kinds = ["restart"]
             if case.twist == "broken recovery":
                 case.verdict, case.search = "blocked", "violated"
+        case "joins late" | "misses a message":
+            # Joining is no restart, so the process would hang if the engine took it for one.
+            start = "if process.restarts:\n    await process.event()"
+            case.faults.append(lambda delay: Down(culprit, 0, 2 * LATE_DELAYS * delay))
+            case.verdict = "decided" if case.twist == "joins late" else "blocked"
+        case "loses all":
+            case.verdict = "blocked"
+        case "resends":
+            shout = "for _ in range(30):\n    process.broadcast(Number(1))"
+            start = by_culprit(shout, "await process.receive(Number)")
+        case "duration":
+            end += "\nwhile True:\n    await process.sleep(200)"
+            case.duration, case.verdict, case.search = DURATION, "done", "unknown"
         case "unused fault":
             case.faults.append(lambda delay: Crash(process=culprit, at=After("write", 99)))
         case "accident":  # only Ray has actors to lose
@@ -308,11 +331,27 @@ def _add_faults(case, rng, stages, bystander, leader):
         case.faults.append(lambda delay: Crash(memory=memory))
 
 
+def _add_links(case, rng):
+    """Give some cases links. Those that lose nothing change no verdict."""
+    loss = {"loses all": 1 - 1e-9, "resends": 0.3}.get(case.twist, 0)
+    if loss or rng.random() < 0.4:
+        matrix = [[rng.uniform(0.1, 9) for _ in range(3)] for _ in range(3)]
+        case.links = Links(
+            latency=rng.choice((0.25, 3, matrix)),
+            jitter=rng.choice((0, 2)),
+            loss=loss,
+            bandwidth=rng.choice((None, "1Gbps")),
+            cpu=rng.choice((0, 0.2)),
+            ordered=rng.random() < 0.5,
+        )
+
+
 def _write(case, rng, stages, leader, attributes, start, end):
     records, messages, regions, body = [], ["Number"], ["Region('spare', 1, everyone(n), of=int)"], [start]
     for k, stage in enumerate(stages):
         kind, pack, unpack = rng.choice(PAYLOADS + LONG_PAYLOADS * (stage in MESSAGE_STAGES))
         body.append((MESSAGE_STAGES | MEMORY_STAGES)[stage].format(k=k, leader=leader, pack=pack, unpack=unpack))
+        body.append(f'process.note("stage", {k})')
         if stage in MESSAGE_STAGES:
             records.append(f"\n\nclass Stage{k}(Record):\n    load: {kind}\n")
             messages.append(f"Stage{k}")

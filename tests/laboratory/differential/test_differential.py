@@ -25,6 +25,7 @@ MUTANTS = {
     "a round that goes on never ends": ("rayrdma.laboratory.checks.ending.ends_when_finished", lambda protocol: False),
     "every fault has struck": ("rayrdma.laboratory.simulator.effects.fault_had_effect", lambda *_: True),
     "the order of keys counts": ("rayrdma.model.consensus.same_value", lambda one, other: repr(one) == repr(other)),
+    "links lose nothing": ("rayrdma.laboratory.link_model.LinkModel.send", lambda model, *message: message[3] + 1),
     "slots need not overlap": ("rayrdma.laboratory.checks.registry.uncompared_decisions", lambda observation: ""),
 }
 
