@@ -34,6 +34,7 @@ from rayrdma.replication.coroutines.call_table import (
     concurrency_group,
 )
 from rayrdma.replication.coroutines.cancellation import cancel_tree
+from rayrdma.replication.coroutines.event_loop.failed_frames import delays_finalizer
 from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.coroutines.event_loop.refusals import refusal_in
 from rayrdma.replication.coroutines.event_loop.tasks import Task, close_coroutine, state_of
@@ -59,7 +60,6 @@ from rayrdma.replication.serde.tracebacks import (
 from rayrdma.replication.serde.values import dump
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.context import enter_context, next_message_name, predates_steps
-from rayrdma.replication.state_machine.failed_frames import delays_finalizer
 from rayrdma.replication.state_machine.interruption import find_interruption
 from rayrdma.replication.state_machine.methods import async_method
 from rayrdma.replication.state_machine.outbox_records import REPLY, Message, Receiver, Timer

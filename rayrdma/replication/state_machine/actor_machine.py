@@ -36,6 +36,7 @@ from rayrdma.replication.consensus.interface import (
     Moment,
 )
 from rayrdma.replication.consensus.invariants import InvariantBroken
+from rayrdma.replication.coroutines.event_loop.failed_frames import drop_tracebacks
 from rayrdma.replication.serde.array_arguments import DataUnpickler
 from rayrdma.replication.serde.array_digests import open_large_array
 from rayrdma.replication.serde.calls import (
@@ -71,7 +72,6 @@ from rayrdma.replication.state_machine.context import enter_context, forbidden_c
 from rayrdma.replication.state_machine.dry_run import Work, dry_run_read, pack_refusal
 from rayrdma.replication.state_machine.earlier_code import JOB_CODE, ShippedVersions
 from rayrdma.replication.state_machine.execution import Execution
-from rayrdma.replication.state_machine.failed_frames import drop_tracebacks
 from rayrdma.replication.state_machine.interruption import find_interruption
 from rayrdma.replication.state_machine.methods import check_read_only, find_method, is_marked_read_only
 from rayrdma.replication.state_machine.outbox import MAX_MESSAGES_PER_DELIVERY, Outbox

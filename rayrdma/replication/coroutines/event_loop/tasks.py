@@ -11,7 +11,7 @@ from operator import attrgetter
 from typing import Any, Protocol
 
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.state_machine.failed_frames import drop_tracebacks
+from rayrdma.replication.coroutines.event_loop.failed_frames import drop_tracebacks
 
 MAX_CLOSE_ATTEMPTS = 8
 """How often a coroutine is closed. Each ``await`` in its ``finally`` blocks takes another attempt."""
