@@ -28,6 +28,7 @@ from .chosen_links import ChosenLinks, Loses, MessageName
 from .kernel import Kernel
 from .schedule import Constant, OmegaOutput, Schedule
 from .world import Entry as Entry
+from .world import World
 
 Chooser = Callable[[Sequence[Entry]], int]
 """A function that takes the sorted pending events and returns the position of the one to handle next."""
@@ -65,6 +66,7 @@ class Stepper(Kernel):
     """
 
     default_resolution = 1  # only the order of events matters here, and finer times would add no order
+    now: float = 0  # stored instead of computed, because a search reads it for every event of every trace
 
     choices: list[int]
     numbers: list[int]
@@ -78,9 +80,11 @@ class Stepper(Kernel):
         memories: int,
         schedule: Schedule,
         *arguments: Any,
+        world: World | None = None,
         **options: Any,
     ) -> None:
-        super().__init__(protocol, inputs, memories, schedule, *arguments, **options)
+        self.now = 0 if world is None else world.time
+        super().__init__(protocol, inputs, memories, schedule, *arguments, world=world, **options)
         self._schedule = schedule
         if isinstance(schedule, ScriptedOmega) and schedule.is_constant and self.links is None:
             self.fixed_delay = self.span(1)
@@ -127,12 +131,11 @@ class Stepper(Kernel):
                     if choice:
                         last = len(choices)
                 due, rank = key & -4, key & 3
-                if due > base:
-                    self.base = base = due
-                elif rank < latest:
-                    # An event of an earlier rank was chosen after one of a later rank. Advance the time, because within
-                    # one time step faults must come before effects, and effects before deliveries.
-                    self.base = base = base + one_delay
+                if due > base or rank < latest:
+                    # An event of an earlier rank that is chosen after one of a later rank advances the time too:
+                    # within one time step faults must come before effects, and effects before deliveries.
+                    self.base = base = due if due > base else base + one_delay
+                    self.now = base / one_delay if base % one_delay else base // one_delay
                 latest = rank
                 numbers.append(number)
                 handler(argument)
@@ -150,6 +153,7 @@ class Stepper(Kernel):
             show(pending)
             key, _, handler, argument = heappop(pending)
             self.base = key & -4
+            self.now = super().now
             handler(argument)
             self.events += 1
 
