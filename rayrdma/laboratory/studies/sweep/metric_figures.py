@@ -29,7 +29,9 @@ MEDIANS = "Medians of the runs; bars from the 10th to the 90th percentile."
 LOADS = "clients", "rate"
 LATENCY_PANELS = {"latency_p50": "median", "latency_p99": "99th percentile"}
 MIN_LABEL_DISTANCE, MIN_MARKER_DISTANCE = 0.09, 0.04
-"""How far a labelled point is from any other, and from a higher marker, as a share of the panel's size."""
+"""How far a label is from any other, and from another point's marker, as a share of the panel's size."""
+LABEL_SHIFT = -0.02, 0.045
+"""About where the middle of a label is, from its point, in the same unit."""
 Measure = Callable[[Row], float | None]
 Estimator = Callable[[Sequence[Row], Callable[[Row], float]], list[Estimate]]
 
@@ -181,7 +183,8 @@ def _label_points(axes: Axes, along: Dimension, paths: Sequence[tuple[Curve, Pat
     taken: list[Sequence[float]] = []
     for curve, (x, y) in [*ends, *((curve, point) for curve, path in paths for point in path[1:-1])]:
         place = to_panel.transform((x.value, y.value)).tolist()
-        is_crowded = any(0 < math.dist(place, other) < MIN_MARKER_DISTANCE and other[1] > place[1] for other in markers)
+        label = place[0] + LABEL_SHIFT[0], place[1] + LABEL_SHIFT[1]
+        is_crowded = any(other != place and math.dist(label, other) < MIN_MARKER_DISTANCE for other in markers)
         if not is_crowded and all(math.dist(place, other) >= MIN_LABEL_DISTANCE for other in taken):
             taken.append(place)
             text = format_tick(x.x) if along.is_numeric else names[x.x]

@@ -52,6 +52,7 @@ def legend(figure):
     return [text.get_text() for text in figure.subfigs[1].legends[0].texts]
 
 
+@pytest.mark.slow
 def test_a_metric_is_drawn_against_the_first_axis_and_runs_of_other_values_are_never_pooled(draw):
     figures = draw(Pinger, vary={"k": [3, 1], "latency": ["20us", 2]}, processes=[2, 3])
     assert [*figures] == [
@@ -68,6 +69,7 @@ def test_a_metric_is_drawn_against_the_first_axis_and_runs_of_other_values_are_n
     assert all("The links' costs are a model" in caption(figure) for figure in figures.values())
 
 
+@pytest.mark.slow
 def test_each_protocol_has_a_curve_and_the_caption_counts_the_runs_that_are_left_out(draw):
     figure = draw(Pinger, Checked, vary={"k": [1, 2, 3]})["metric-doubled"]
     assert legend(figure) == ["pinger", "checked"]
@@ -76,6 +78,7 @@ def test_each_protocol_has_a_curve_and_the_caption_counts_the_runs_that_are_left
     assert "model" not in caption(figure)
 
 
+@pytest.mark.slow
 def test_a_timeline_marks_the_faults_and_is_drawn_again_from_the_saved_rows(draw):
     for _ in range(2):
         figures = draw(Pinger, crash="p0@15ms-35ms:down", duration=50)
@@ -86,15 +89,18 @@ def test_a_timeline_marks_the_faults_and_is_drawn_again_from_the_saved_rows(draw
         assert "Faults: p0 down from 15 ms to 35 ms." in caption(figures["timeline-value"])
 
 
+@pytest.mark.slow
 def test_a_fault_without_a_time_is_in_the_caption_as_its_option(draw):
     figure = draw(Pinger, processes=[3], crash="p2@send:1", byzantine="p1:silent", vary={"k": [1, 2]})["metric-doubled"]
     assert "Faults: --crash p2@send:1 --byzantine p1:silent." in caption(figure)
 
 
+@pytest.mark.slow
 def test_a_metric_without_any_value_has_no_figure(draw):
     assert "metric-fragile" not in draw(Fragile, vary={"k": [2, 3]})
 
 
+@pytest.mark.slow
 def test_decisions_are_drawn_against_the_axis(draw):
     figures = draw("paxos", processes=[3], vary={"latency": [1, 5]})
     assert [*figures][:2] == ["decided", "time"]

@@ -50,6 +50,7 @@ def test_parameters_links_and_the_duration_are_axes():
     assert {*table.links} == {"latency=2,ordered=true", "latency=4,ordered=true"}
 
 
+@pytest.mark.slow
 def test_a_sweep_with_axes_grows_to_the_same_table_whatever_the_spelling():
     sweep(vary={"k": [1], "loss": [0.1]})
     grown = sweep(vary={"loss": ["10%", 0.1], "k": ["1", 2]}, seeds=2)
@@ -58,6 +59,7 @@ def test_a_sweep_with_axes_grows_to_the_same_table_whatever_the_spelling():
     assert Path(grown.table).read_bytes() == Path(at_once.table).read_bytes()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("options", "said"),
     [
@@ -99,6 +101,7 @@ def test_a_metric_that_raises_or_is_nan_loses_no_row():
     assert (result.exit_code, sweep(Fragile, vary={"k": [3, 2, 1]}).new_runs) == (65, 0)
 
 
+@pytest.mark.slow
 def test_a_table_with_metrics_that_pandas_has_saved_still_holds():
     result = sweep(vary={"k": [1, 2]}, duration=30)
     content = Path(result.table).read_bytes()
@@ -112,6 +115,7 @@ def test_a_sweep_that_uses_nothing_new_has_the_released_columns():
     assert (len(columns), columns[4:6], columns[-1]) == (43, ["seed", "engine"], "digest")
 
 
+@pytest.mark.slow
 def test_an_edited_file_of_latencies_outdates_only_its_rows():
     def run():
         return sweep(vary={"latency": ["one.csv", Path("other sites.csv")]})
@@ -125,11 +129,13 @@ def test_an_edited_file_of_latencies_outdates_only_its_rows():
     assert [*pandas.read_csv("out/outdated.csv").latency] == ["one.csv"]
 
 
+@pytest.mark.slow
 def test_a_point_whose_samples_are_gone_runs_again():
     Path("out", read(sweep(seeds=2)).samples[1]).unlink()
     assert sweep(seeds=2).new_runs == 1
 
 
+@pytest.mark.slow
 def test_the_command_of_a_row_repeats_its_run_with_every_fault(capsys):
     Path("my sites.csv").write_text("site,a,b\na,1,3\nb,3,1\n")
     faults = "--crash 'p1@5-15ms:down,random@25' --pause p2@1-4 --partition 'p0|p3@2ms-8ms' --byzantine p4:mine.py:Liar"
