@@ -21,29 +21,35 @@ Sent = tuple[int, int, Record, int]
 
 
 class ScheduledLegs:
-    """Legs whose delays the schedule chooses. The methods that return a number return the `base` of the arrival."""
+    """Legs whose delays the schedule chooses. The methods that return a number return the `base` of the arrival.
+
+    They repeat the common cases of `Engine.elapsed` and `Engine.span`, whose calls would slow a search down.
+    """
 
     def __init__(self, kernel: Engine, schedule: Schedule) -> None:
-        self._kernel = kernel
+        self._kernel, self._start, self._unit = kernel, kernel.base, kernel.span(1)
         self._delay, self._response_delay = schedule.delay, schedule.answer
         self.on_arrival: Callable[[Sent], None] = kernel.on_delivery
 
     def send(self, sent: Sent, size: int) -> None:
         """Schedule the arrival of a message, unless it is lost."""
         kernel = self._kernel
-        if (delay := self._delay(sent[0], -1 - sent[1], kernel.elapsed())) != LOST:
-            kernel.push((kernel.base + kernel.span(delay) + DELIVERY, kernel.sequence, kernel.on_delivery, sent))
+        if (delay := self._delay(sent[0], -1 - sent[1], (kernel.base - self._start) / self._unit)) != LOST:
+            due = kernel.base + (delay * self._unit if type(delay) is int else kernel.span(delay))
+            kernel.push((due + DELIVERY, kernel.sequence, kernel.on_delivery, sent))
 
     def request(self, operation: Operation, has_head_start: bool) -> int:
         """Return when an operation takes effect. With a head start, its usual trip has already happened."""
         kernel = self._kernel
-        delay = self._delay(operation.process.id, operation.memory, kernel.elapsed())
-        return kernel.base + kernel.span(delay - has_head_start)
+        delay = self._delay(operation.process.id, operation.memory, (kernel.base - self._start) / self._unit)
+        delay -= has_head_start
+        return kernel.base + (delay * self._unit if type(delay) is int else kernel.span(delay))
 
     def response(self, operation: Operation, response: Any) -> int:
         """Return when the response to an operation arrives."""
         kernel = self._kernel
-        return kernel.base + kernel.span(self._response_delay(operation.process.id, operation.memory, kernel.elapsed()))
+        delay = self._response_delay(operation.process.id, operation.memory, (kernel.base - self._start) / self._unit)
+        return kernel.base + (delay * self._unit if type(delay) is int else kernel.span(delay))
 
     def reset(self, process: int) -> None:
         """Forget the work that a process had queued before its restart."""
@@ -56,7 +62,6 @@ class LinkedLegs(ScheduledLegs):
         super().__init__(kernel, schedule)
         self._model = model
         self._is_constant = type(schedule) is Constant  # saves a call for each message
-        self._unit = 4 * kernel.resolution
         if model.links.cpu:
             self.on_arrival = self._arrival
 

@@ -99,7 +99,7 @@ class _SidesApart(Jitter):
         super().__init__(seed, n=1)
         self._side_of = {process: number for number, side in enumerate(sides) for process in side}
 
-    def delay(self, process: int, memory: int, now: int) -> int:
+    def delay(self, process: int, memory: int, now: float) -> float:
         delay = super().delay(process, memory, now)
         is_across = memory < 0 and {self._side_of.get(process), self._side_of.get(-1 - memory)} == {0, 1}
         return max(delay, CUT_HOLD_DELAYS - now) if is_across else delay
