@@ -11,7 +11,7 @@ from rayrdma.model.tasks import Event, Nursery
 
 from .load import Load
 from .messages import Operation, Redirect, Reply, Request
-from .records import NUMBERS_PER_INCARNATION, make_value, note_reply, note_start, value_id
+from .records import NUMBERS_PER_INCARNATION, TIME_DIGITS, make_value, note_reply, note_start, value_id
 
 LATENCY = "latency"
 REDIRECT_PAUSE_SHARE = 0.1
@@ -88,7 +88,7 @@ class Client:
         note_start(process, request, value_id(request.expected, process.n, size), now - due)
         result = await self._send_until_answered(request)
         note_reply(process, number, value_id(result, process.n, size))
-        process.note(LATENCY, process._clock() - due)
+        process.note(LATENCY, round(process._clock() - due, TIME_DIGITS))
         has_stored = request.operation == "write" or (request.operation == "swap" and result == request.expected)
         self._seen[request.key] = request.value if has_stored else result
 

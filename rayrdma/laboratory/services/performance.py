@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from rayrdma.laboratory.checks.observation import Observation
 
-from .records import Call, read_calls
+from .records import TIME_DIGITS, Call, read_calls
 
 MIN_BACKLOG = 20
 """A client has a backlog if this many arrivals were expected after its last one. Chance explains that once in e^20."""
@@ -38,7 +38,7 @@ def performance(observation: Observation) -> dict[str, float | None]:
         # The wait of an unanswered request is only a lower bound of its latency, so it must not lower the result.
         if not latencies:
             return None
-        return max(_quantile(share, latencies, (), end), _quantile(share, ages, backlogs, end))
+        return round(max(_quantile(share, latencies, (), end), _quantile(share, ages, backlogs, end)), TIME_DIGITS)
 
     return {
         "throughput": 1000 * len(answered) / end if end else None,
@@ -86,4 +86,4 @@ def _longest_outage(answered: Sequence[tuple[float, float]], waiting_since: floa
     for time, due in reversed(answered):
         longest = max(longest, until - max(time, waiting_since))
         until, waiting_since = time, min(waiting_since, due)
-    return max(longest, until - waiting_since)
+    return round(max(longest, until - waiting_since), TIME_DIGITS)
