@@ -36,9 +36,9 @@ LAYERS: tuple[tuple[str, ...], ...] = (
     ("testing", "integrations", "ui", "doctor"),
     # The whole laboratory lies above the framework.
     ("laboratory/user_files", "laboratory/used_files", "laboratory/units", "laboratory/samples"),
-    *((f"laboratory/{module}",) for module in ("latency_tables", "sites", "links", "link_model")),
+    *((f"laboratory/{module}",) for module in ("latency_tables", "sites", "links")),
     ("laboratory/faults", "laboratory/log_harness", "laboratory/snapshot_folder", "laboratory/costs"),
-    ("laboratory/checks", "laboratory/simulator/batch", "laboratory/mutants"),
+    ("laboratory/checks", "laboratory/simulator/batch", "laboratory/mutants", "laboratory/link_model"),
     ("laboratory/inputs", "laboratory/services", "laboratory/metrics"),
     ("laboratory/simulator",),
     ("actors/laboratory", "actors/bench"),

@@ -162,9 +162,11 @@ class Watch:
 
 
 class Change(Completion[None]):
-    """A wait until a register or a permission in a watched memory changes."""
+    """A wait until a register or a permission in a watched memory changes. An engine may set when it began."""
 
-    __slots__ = ()
+    __slots__ = ("since",)
+
+    since: int
 
     @property
     def abandoned(self) -> bool:

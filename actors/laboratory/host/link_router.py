@@ -60,9 +60,6 @@ class LinkRouter(Router):
             self._arrivals.append(arrival)
         return arrival is not None
 
-    def reset(self, process: int) -> None:
-        self._model.reset(process)
-
     def _dispatch(self) -> None:
         sender, depth, payload = self._open
         parcels: dict[int, Parcel] = {}
@@ -89,5 +86,8 @@ class LinkRouter(Router):
             else:
                 # The CPU starts at the modelled arrival. Otherwise a late host would lower its process's capacity.
                 handled = self._model.receive(receiver, self._network.to_round_time(due))
+                if handled is None:
+                    self.mailboxes[receiver].on_loss(envelope.sender, receiver, envelope.payload)  # type: ignore[arg-type]
+                    continue
                 self._at_cpu.add(number)
                 heappush(self._held, (self._network.to_monotonic(handled), number, receiver, envelope))

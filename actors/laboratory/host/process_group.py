@@ -239,6 +239,8 @@ class ProcessGroup:
         _, router, processes = prepared
         self._channel.gone = gone
         self._network.round_began = began
+        if self._network.model is not None:
+            self._network.model.plan(self._scenario.faults, 1 / SECONDS_PER_MS, self._faults.round_began_s)
         for process in processes.values():
             process.start_clock(epoch_ns)
         # An earlier round leaves a restart that is not due yet to a later one, unless it has a duration to fill.

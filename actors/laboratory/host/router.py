@@ -124,9 +124,6 @@ class Router:
         self._receivers.append(to)
         return len(sent[2])
 
-    def reset(self, process: int) -> None:
-        """Forget the work that the links had queued for a process that has gone down or restarted."""
-
     def flush(self) -> None:
         """Pass all queued messages on, as far as the links take them."""
         self._dispatch()

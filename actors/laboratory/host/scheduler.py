@@ -206,7 +206,6 @@ class Scheduler:
         restarts = self._faults.due_restarts.get(id)
         if restarts and process.has_begun and not process.is_down:
             process.crash_and_restart(self._faults.take_restart(id).writes)
-            self.router.reset(id)
         has_downtimes = id in self._faults.downtimes
         if has_downtimes and self._follow_downtimes(id, process):
             return self._release_operations(id, process)
@@ -227,7 +226,6 @@ class Scheduler:
             if not process.is_down:
                 self._faults.confirm_downtime(downtimes[0])
                 process.go_down()
-                self.router.reset(id)
             # Once the downtime is over, the mailbox may hold messages for the next incarnation.
             is_over = downtimes[0].until <= now_s
             process.lose_messages(also_unhandled=not is_over)

@@ -182,12 +182,14 @@ class Kernel(Engine):
         self._behaviours = create_byzantine_behaviours(self.world, protocol, self.processes, faults, seed)
         self._omega = SimulatedOmega(self, schedule, self.processes)
         if model is not None:
+            model.plan(faults)
             self._omega.trip = max(1, model.largest_latency)
         self._faults = FaultInjector(self, self._omega, self.processes, faults, self._restart)
         # The values that each process that will restart has decided, by slot.
         self._decided_by: dict[int, defaultdict[int, list[Value]]] = {}
         for fault in faults:
-            if isinstance(fault, Restart) and fault.at >= self.now:
+            # A duration may end an instance at the very time of a restart, which must not strike the next one too.
+            if isinstance(fault, Restart) and fault.at >= self.now and not (duration and fault in self.world.struck):
                 self._decided_by[fault.process] = defaultdict(list)
                 self.at(fault.at, FAULT, self._restart, fault)
             elif isinstance(fault, Down):
@@ -506,6 +508,7 @@ class Kernel(Engine):
     def await_change(self, process: SimulatedProcess, watch: Watch, change: Change) -> None:
         if self._watches is None:
             self._watches = Watches(len(self.memories))
+        change.since = self.base
         self._watches.add(process, watch, change)
 
     # Event handlers
@@ -522,7 +525,6 @@ class Kernel(Engine):
         self.world.struck.add(fault)
         self._started[process.id].fence()
         process.restart(fault.writes)
-        self._legs.reset(process.id)
         if self.trace is not None:
             self.trace.append(Restarted(self.now, process.id, len(process.stable.written)))
         protocol = self._protocols[process.id] = create_protocol(self.protocol, process)
@@ -658,7 +660,9 @@ class Kernel(Engine):
             return
         assert self._watches is not None
         watch.seen = self._watches.changes
-        process.woken_at = self.base
+        # A read cannot have been in flight for a whole delay if the process has polled within a fraction of one.
+        if self.links is not None or not 0 < self.base - change.since < self.span(1):
+            process.woken_at = self.base
         # Pass on the write's depth unchanged. The reads that follow add two delays, which is exact: one for the write
         # to take effect, and one for their response.
         change.complete(None, depth)

@@ -51,9 +51,6 @@ class ScheduledLegs:
         delay = self._response_delay(operation.process.id, operation.memory, (kernel.base - self._start) / self._unit)
         return kernel.base + (delay * self._unit if type(delay) is int else kernel.span(delay))
 
-    def reset(self, process: int) -> None:
-        """Forget the work that a process had queued before its restart."""
-
 
 class LinkedLegs(ScheduledLegs):
     """Legs that take the time of their links. Whatever the schedule chooses beyond one delay comes on top."""
@@ -80,10 +77,11 @@ class LinkedLegs(ScheduledLegs):
         kernel = self._kernel
         if kernel.processes[sent[1]].is_down:
             kernel.on_delivery(sent)
-            return
-        kernel.sequence += 1
-        key = 4 * round(self._model.receive(sent[1], kernel.base / self._unit) * kernel.resolution) + DELIVERY
-        kernel.push((key, kernel.sequence, kernel.on_delivery, sent))
+        elif (handled := self._model.receive(sent[1], kernel.base / self._unit)) is not None:
+            kernel.sequence += 1
+            kernel.push((4 * round(handled * kernel.resolution) + DELIVERY, kernel.sequence, kernel.on_delivery, sent))
+        elif kernel.trace is not None:
+            kernel.trace.append(Lost(kernel.now, *sent[:3]))
 
     def request(self, operation: Operation, has_head_start: bool) -> int:
         scheduled = super().request(operation, True)
@@ -96,6 +94,3 @@ class LinkedLegs(ScheduledLegs):
     def response(self, operation: Operation, response: Any) -> int:
         trip = self._model.response(operation.process.id, operation.memory, self._model.payload_size(response), 0.0)
         return super().response(operation, response) - self._unit + self._kernel.span(trip)
-
-    def reset(self, process: int) -> None:
-        self._model.reset(process)
