@@ -15,6 +15,8 @@ from rayrdma.model.errors import UsageError
 from .sites import Sites, read_sites
 from .units import NUMBER, parse_bandwidth, parse_probability, parse_time
 
+MAX_TIME = 1e12
+"""About thirty years. The sums of much longer times would overflow."""
 _TRUTH = {"true": True, "false": False}
 
 
@@ -70,8 +72,8 @@ def _read_latency(value: Any) -> float | Sites:
 
 
 def _read_time(value: object, what: str) -> float:
-    if not 0 <= (time := float(parse_time(value, what))) < math.inf:
-        raise UsageError(f"a {what} of {value} is invalid; use a finite time of 0 or more")
+    if not 0 <= (time := float(parse_time(value, what))) <= MAX_TIME:
+        raise UsageError(f"a {what} of {value} is invalid; use a time from 0 to {MAX_TIME:g} ms")
     return time
 
 
@@ -80,7 +82,7 @@ def _check(settings: Mapping[str, Any]) -> None:
         raise UsageError(
             f"a loss of {settings['loss']:g} is invalid; use a probability below 1, as in 0.01 or 1%, or a partition"
         )
-    if settings["bandwidth"] is not None and not 0 < settings["bandwidth"] < math.inf:
+    if settings["bandwidth"] is not None and not 1 / MAX_TIME < settings["bandwidth"] < math.inf:
         raise UsageError(f"a bandwidth of {settings['bandwidth']:g} is invalid; use more than 0, as in 10Gbps")
     if settings["ordered"] is None:
         raise UsageError("links are either ordered or not; write ordered=true or ordered=false")

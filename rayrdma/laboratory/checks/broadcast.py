@@ -16,10 +16,11 @@ from typing import Any
 
 from rayrdma.model.operations import WRITE
 from rayrdma.model.regions import ENCODE
-from rayrdma.model.trace import Issued, Noted
+from rayrdma.model.trace import Issued, Lost, Noted
 from rayrdma.protocols.broadcast import Attestation, Certificate, Sent, Slot, book_of, digest, max_byzantine
 
 from .observation import Check, Observation, Violation, events, notes
+from .unknowns import CannotCheck
 
 
 def deliveries(observation: Observation) -> Iterator[tuple[int, int, Sent[Any]]]:
@@ -123,6 +124,8 @@ def i5_all_deliver_the_same(observation: Observation) -> Violation | None:
 
     The messages are counted separately for each origin.
     """
+    if events(observation, Lost):
+        raise CannotCheck("messages were lost, and the broadcast assumes reliable links")
     counts: dict[tuple[int, int], int] = {}
     for process, origin, _ in deliveries(observation):
         counts[process, origin] = counts.get((process, origin), 0) + 1

@@ -10,7 +10,7 @@ from rayrdma.clusters.attack import Processes, attack
 from rayrdma.clusters.spectral import spectrum
 from rayrdma.clusters.tolerance import MAX_SOLVER_PROCESSES, hbo_tolerance
 from rayrdma.clusters.topology import Topology
-from rayrdma.laboratory.faults.plan import After, Byzantine, Crash, CrashSet, Down, Fault
+from rayrdma.laboratory.faults.plan import After, Byzantine, Crash, CrashSet, Down, Fault, Pause, Restart
 from rayrdma.laboratory.simulator.batch import kernels
 from rayrdma.model.errors import UsageError
 
@@ -27,6 +27,8 @@ def choose_crashes(
         UsageError: no correct process would survive, or the worst set is wanted without a topology.
     """
     faulty = {fault.process for fault in others if isinstance(fault, Crash | Byzantine)}
+    if crash_set.until is not None:  # a downtime may overlap none of these, which would depend on the seed
+        faulty |= {fault.process for fault in others if isinstance(fault, Down | Pause | Restart)}
     correct = [process for process in random_order(n, seed % SEED_LIMIT).tolist() if process not in faulty]
     if crash_set.choice == "random":
         assert crash_set.fraction is not None

@@ -8,9 +8,10 @@ from dataclasses import dataclass
 
 from rayrdma.clusters.needs import ANY, Needs
 from rayrdma.clusters.placement import Placement
+from rayrdma.laboratory.checks.ending import ends_with_clients
 from rayrdma.laboratory.faults.behaviour import Behaviour
 from rayrdma.laboratory.faults.byzantine import check_behaviour_fits
-from rayrdma.laboratory.faults.plan import Byzantine, CrashSet, Down, Fault, MachineCrash, check_faults
+from rayrdma.laboratory.faults.plan import Byzantine, CrashSet, Down, Fault, MachineCrash, Restart, check_faults
 from rayrdma.laboratory.inputs.event_limit import default_event_limit
 from rayrdma.laboratory.links import Links
 from rayrdma.laboratory.log_harness.replicated_log import ReplicatedLog
@@ -125,9 +126,16 @@ class Scenario:
         check_choice("transport", self.transport, TRANSPORTS)
         check_faults(self.faults, self.n, self.memories)
         byzantine = self.byzantine()
+        first_client = self.n - (self.protocol.clients if ends_with_clients(self.protocol) else 0)
         for fault in self.faults:
             if isinstance(fault, Down) and fault.process in byzantine:
                 raise UsageError(f"fault {fault}: a Byzantine process does not go down; let its behaviour sleep")
+            if (
+                isinstance(fault, Restart | Down)
+                and (fault.at or isinstance(fault, Restart))
+                and fault.process >= first_client
+            ):
+                raise UsageError(f"fault {fault}: a service's client does not restart; let it crash, or join late")
         for behaviour in byzantine.values():
             check_behaviour_fits(behaviour, self.protocol)
         check_declared_types(*self.protocol.messages, *{region.of: None for region in self.regions()})

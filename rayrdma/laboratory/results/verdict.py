@@ -77,6 +77,8 @@ def _find_cause(observation: Observation, checked: Sequence[Checked], ended: boo
         observation.duration is not None and observation.ended and not observation.protocol.decides
     )
     if is_timed and not observation._shortage:
+        if observation.protocol.decides and not observation.decisions and must_terminate(observation):
+            return Cause.CUT_OFF
         return Cause.CHECK_NOT_RUN if _missed_checks(checked) else Cause.DURATION
     if blocked(observation):
         return Cause.ROUND_LIMIT if has_used_up_rounds(observation) else Cause.WAITING
@@ -121,8 +123,10 @@ def _explain(cause: Cause, observation: Observation, checked: Sequence[Checked])
             parts = [f"the round lasted its {observation.duration:g} ms"]
             if not observation.has_run_its_duration:
                 parts += ["it came to rest before that", *_describe_waits(observation.undecided)]
-            elif observation.protocol.decides:
-                parts.append(_describe_decisions(observation) if observation.decisions else "no process decided")
+            elif observation.decisions:
+                parts.append(_describe_decisions(observation))
+        case Cause.CUT_OFF if observation.has_run_its_duration:
+            parts = [f"no process decided within {observation.duration:g} ms, so a longer --duration may help"]
         case Cause.DECIDED:
             parts = [_describe_decisions(observation), *describe_excused(excused(observation))]
         case Cause.WAITING | Cause.ROUND_LIMIT:

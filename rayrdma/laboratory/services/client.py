@@ -11,7 +11,7 @@ from rayrdma.model.tasks import Event, Nursery
 
 from .load import Load
 from .messages import Operation, Redirect, Reply, Request
-from .records import NUMBERS_PER_INCARNATION, TIME_DIGITS, make_value, note_reply, note_start, value_id
+from .records import TIME_DIGITS, make_value, note_reply, note_start, value_id
 
 LATENCY = "latency"
 REDIRECT_PAUSE_SHARE = 0.1
@@ -38,8 +38,7 @@ class Client:
     async def run(self) -> None:
         """Make requests until the run's duration is over or, if it has none, until all have been answered."""
         process = self._process
-        first = process.restarts * NUMBERS_PER_INCARNATION + 1
-        numbers = iter(range(first, first + self._load.requests)) if process.duration is None else count(first)
+        numbers = iter(range(1, 1 + self._load.requests)) if process.duration is None else count(1)
         with process.nursery() as tasks:
             tasks.start(self._receive())
             if self._load.rate:
@@ -118,7 +117,9 @@ class Client:
                 break
             named = None if exchange.redirect is None else exchange.redirect.leader
             if self._leader == server:  # otherwise another session has already moved on
-                self._leader = (server + 1) % self._servers if named is None else named
+                self._leader = (
+                    named if named is not None and 0 <= named < self._servers else (server + 1) % self._servers
+                )
             if exchange.redirect is not None and was_redirected:
                 await self._wait(exchange, REDIRECT_PAUSE_SHARE * retry)
             was_redirected = exchange.redirect is not None

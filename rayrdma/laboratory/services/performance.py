@@ -27,7 +27,8 @@ def performance(observation: Observation) -> dict[str, float | None]:
     """Return the throughput in requests per second, the times in milliseconds, and the unanswered requests."""
     calls = read_calls(observation)
     answered = sorted((call.answered, call.due) for call in calls if call.answered is not None)
-    end = observation.duration or max((call.answered or call.started for call in calls), default=0.0)
+    is_whole = observation.has_run_its_duration or observation.ended  # or else a limit has cut the round short
+    end = (is_whole and observation.duration) or max((call.answered or call.started for call in calls), default=0.0)
     # Nobody waits for the request of a client that has crashed.
     waiting = [call.due for call in calls if call.answered is None and call.client not in observation.crashed]
     backlogs = _estimate_backlogs(calls, observation, end)

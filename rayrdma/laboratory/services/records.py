@@ -24,8 +24,6 @@ from .messages import Operation, Request
 SAMPLE_NAME = "_requests"
 OPERATIONS: tuple[Operation, ...] = get_args(Operation)
 START_SAMPLES, REPLY_SAMPLES = 4, 2
-NUMBERS_PER_INCARNATION = 10**9
-"""A client that restarts continues at the next multiple of this number, so that it never reuses one."""
 TIME_DIGITS = 6
 """Clocks count nanoseconds. Further digits of a difference in milliseconds are the noise of floats."""
 EMPTY, FOREIGN = 0, -1

@@ -255,7 +255,17 @@ class _Round:
         """Return the function that the kernel asks every few events whether to continue."""
         budget, only_beginning = self._budget, self._readers.only_beginning
 
+        is_timed = self._scenario.duration is not None and self._scenario.max_events is None
+        limit = simulated_event_limit(self._scenario.n, self._scenario.memories)
+        instant, stands_since = kernel.base, 0
+
         def may_continue() -> bool:
+            nonlocal instant, stands_since
+            if is_timed:  # it would otherwise take minutes to reach its much higher limit
+                if kernel.base != instant:
+                    instant, stands_since = kernel.base, kernel.events
+                elif kernel.events - stands_since > limit:
+                    raise UsageError(f"no time has passed in {limit:,} events; give the links a latency or a CPU time")
             # The beginning must end at the same event in every repetition.
             if kernel.trace is not None and kernel.events % BATCH_EVENTS == 0:
                 keeper.collect()

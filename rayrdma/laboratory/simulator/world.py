@@ -94,7 +94,9 @@ class VirtualClock:
         """Return the difference between the keys of two events of one rank that are this many delays apart."""
         if type(delays) is int:
             return 4 * self.resolution * delays
-        return 4 * (math.ceil(delays) if self.resolution == 1 else round(delays * self.resolution))
+        if self.resolution == 1 or delays > 2**53:  # such a float is whole, and a product with it may overflow
+            return 4 * self.resolution * math.ceil(delays)
+        return 4 * round(delays * self.resolution)
 
     def _enqueue(self, entry: Entry) -> None:
         queue = self._queues.setdefault(entry[0], entry)

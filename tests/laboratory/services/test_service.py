@@ -81,10 +81,23 @@ def test_clients_retry_under_loss_and_each_request_takes_effect_once() -> None:
     assert (result.verdict, len(result.samples["latency"])) == ("done", 200)
 
 
-def test_clients_may_crash_restart_and_join_late() -> None:
-    faults = [Down(1, 21, 40), Crash(process=2, at=31), Down(3, 0, 50)]
+def test_clients_may_crash_and_join_late_but_not_restart() -> None:
+    with pytest.raises(UsageError, match="a service's client does not restart"):
+        run(SINGLE, faults=[Down(1, 21, 40)])
+    faults = [Crash(process=2, at=31), Down(3, 0, 50)]
     result = run(f"{SINGLE},clients=3", faults=faults, duration=100)
     assert (result.verdict, result.metrics["longest_outage"]) == ("done", 2)
+
+
+def test_a_run_that_is_cut_short_is_measured_over_what_has_run() -> None:
+    result = run(SINGLE, duration=1000, max_events=500)
+    assert (result.verdict, result.metrics["longest_outage"]) == ("unknown", 2)
+
+
+def test_links_without_any_cost_do_not_stop_the_time_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("rayrdma.laboratory.inputs.event_limit.EVENT_LIMIT", 1000)
+    with pytest.raises(UsageError, match="no time has passed in 1,000 events"):
+        run(SINGLE, links=Links(latency=0), duration=1)
 
 
 def test_the_parameters_shape_the_requests() -> None:

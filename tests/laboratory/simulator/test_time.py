@@ -103,6 +103,8 @@ def test_a_duration_hides_neither_a_block_nor_a_limit_nor_a_late_fault():
     crashes = [rayrdma.Crash(process=1), rayrdma.Crash(process=2)]
     assert run("paxos", 3, crashes, duration=500).verdict == "blocked"
     assert run("paxos", 3, duration=500).verdict == "decided"
+    assert run("paxos", 3, duration=50, links=Links(latency=100), rounds=2).cause == "cut-off"
+    assert run(Ticks, duration=1e305).verdict == "done"
     assert run(Ticks, duration=500, max_events=9).verdict == "unknown"
     assert run(Ticks, 2, [rayrdma.Crash(process=1, at="1s")], duration=5).exit_code == 2
 
@@ -152,6 +154,46 @@ def test_the_messages_to_a_process_that_is_down_are_lost(at, got, starts, links)
     assert list(result.samples["got"].values) == got
     assert [value for process, value in zip(start.processes, start.values, strict=True) if process] == starts
     assert (result.exit_code, bool(result.promises)) == (0, bool(at))
+
+
+@pytest.mark.parametrize(
+    ("fault", "links", "times"),
+    [
+        (rayrdma.Crash(process=0, at=2.5), Links(latency=10, cpu=1), [12, 13]),
+        (rayrdma.Crash(process=0, at=2.5), Links(latency=10, bandwidth=9), pytest.approx([11, 12], abs=0.5)),
+        (rayrdma.Pause(1, 0.5, 50), Links(latency=10, cpu=1), [51, 52, 53, 54]),
+    ],
+)
+def test_the_queues_of_a_process_stop_with_it(fault, links, times):
+    assert list(run(having(Stream, count=4), 2, [fault], links=links).samples["got"].times) == times
+
+
+def test_a_backlog_does_not_reach_the_next_incarnation():
+    class Busy(Stream):
+        async def propose(self, value):
+            for _ in range(20 if self.process.id == 1 and not self.process.restarts else 0):
+                self.process.send(0, Ping(-1))
+            await super().propose(value)
+
+    got = run(having(Busy, count=2, gap=6), 2, [Down(1, 4, 5)], links=Links(cpu=1, ordered=True)).samples["got"]
+    assert [value for process, value in zip(got.processes, got.values, strict=True) if process == 1] == [1]
+
+
+def test_a_restart_at_the_end_of_a_round_strikes_once():
+    assert len(run(Stream, 1, [rayrdma.Restart(0, 10)], duration=10, rounds=2).samples["start"]) == 3
+
+
+@pytest.mark.parametrize(
+    ("protocol", "fault", "verdict"),
+    [("cheap-quorum", rayrdma.Pause(1, 0, 7.5), "decided"), ("mm-robust-paxos", Down(2, 0, 12), "blocked")],
+)
+def test_neither_a_fraction_nor_a_loss_violates_an_invariant(protocol, fault, verdict):
+    assert run(protocol, 3, [fault]).verdict == verdict
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_set_of_downtimes_avoids_the_named_ones(seed):
+    assert run(Stream, 4, [Down(0, 1, 5), CrashSet("random", 0.5, 2, until=4)], seed=seed).verdict == "done"
 
 
 def test_a_set_of_processes_can_be_down():
