@@ -51,8 +51,9 @@ def install_thread_guard() -> None:
 
     @wraps(start)
     def recorded(thread: Thread) -> None:
-        if (hook := get_hook()) is not None and getattr(thread, "_target", None) is not pools._worker:
-            _follow(thread, hook)
+        if (hook := get_hook()) is not None:
+            is_worker = getattr(thread, "_target", None) is pools._worker
+            (_follow_initializer if is_worker else _follow)(thread, hook)
         if (machine := current_context(None)) is not None:
             context = copy_context()
             context.run(IN_METHODS_THREAD.set, True)
@@ -82,6 +83,15 @@ def _follow(work: Any, hook: Hook) -> None:
         run(*args)
 
     work.run = run_once
+
+
+def _follow_initializer(worker: Any, hook: Hook) -> None:
+    """Let a hook follow the initializer of an executor's thread. From Python 3.14, a context object holds that."""
+    if sys.version_info >= (3, 14):
+        if initializer := getattr(context := worker._args[1], "initializer", None):
+            context.initializer = hook.for_thread(initializer)
+    elif initializer := worker._args[2]:
+        worker._args = *worker._args[:2], hook.for_thread(initializer), *worker._args[3:]
 
 
 @contextmanager

@@ -64,6 +64,10 @@ class Fetcher:
         with ThreadPoolExecutor(4) as pool:
             [*pool.map(work, range(20))]
 
+    def initialized(self):
+        with ThreadPoolExecutor(1, initializer=work, initargs=(1,)) as pool:
+            pool.submit(int).result()
+
     def older_pool(self):
         shared_pool().submit(work, 1).result()
 
@@ -80,7 +84,7 @@ class Fetcher:
         store(-1)
 
     def add_rates(self):
-        with ThreadPoolExecutor(2) as pool:
+        with ThreadPoolExecutor(2, initializer=look_up, initargs=(1,)) as pool:
             return sum(pool.map(look_up, [1, 2, 1]))
 
     def count_on_own_thread(self):
@@ -96,7 +100,7 @@ class Fetcher:
         return count_results()
 
 
-@pytest.mark.parametrize("method", ["threaded", "nested", "pooled", "older_pool", "both"])
+@pytest.mark.parametrize("method", ["threaded", "nested", "pooled", "initialized", "older_pool", "both"])
 def test_a_change_on_a_thread_is_refused_and_undone(method):
     with patch.dict(globals(), results={}), SimulatedCluster():
         actor = rayrdma.replicated(Fetcher).remote()
