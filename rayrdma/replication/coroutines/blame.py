@@ -12,6 +12,7 @@ from typing import NamedTuple
 from rayrdma.replication.coroutines.by_id import task_with_id
 from rayrdma.replication.coroutines.call_table import CallOrigin
 from rayrdma.replication.coroutines.event_loop.tasks import Task, state_of
+from rayrdma.replication.coroutines.muting import CALLBACKS, with_kept_cleanup
 from rayrdma.replication.coroutines.protocol import Tick
 from rayrdma.replication.coroutines.scheduler import Scheduler
 
@@ -39,17 +40,21 @@ class StepMarker:
 
     Args:
         mark: has the parameters of `ExecutionMarkers.set_task`.
+        is_tick: whether to look for a change outside the instance after each step.
     Attributes:
         stepped: the numbers of the tasks that have taken a step, and are older than the command.
+        culprit: the number of the task that answers for such a change, `CALLBACKS`, or None if there is no change.
     """
 
-    def __init__(self, scheduler: Scheduler, mark: Callable[[int, bool, str], None]) -> None:
+    def __init__(self, scheduler: Scheduler, mark: Callable[[int, bool, str], None], is_tick: bool) -> None:
         self._scheduler = scheduler
+        self._is_tick = is_tick
         self._mark = mark
         self._first_new = scheduler.loop.next_number
         self._creators: dict[int, int] = {}  # who answers for each task that this command has created
         self._blamed = 0
         self.stepped: list[int] = []
+        self.culprit: int | None = None
 
     def before_step(self, task: Task) -> None:
         """Mark the task that answers for a step."""
@@ -72,6 +77,11 @@ class StepMarker:
         if children:
             self._creators |= dict.fromkeys(children, self._blamed)
 
+    def check_refusal(self, is_task: bool) -> None:
+        """Set `culprit` if the step or the callback that has just run has changed something outside the instance."""
+        if self._is_tick and self._scheduler.has_changed_outside():
+            self.culprit = self._blamed if is_task else CALLBACKS
+
 
 def ending_tick(scheduler: Scheduler, verdict: Verdict) -> Tick | None:
     """Return the tick that executes a verdict, or None if the task has ended."""
@@ -79,6 +89,7 @@ def ending_tick(scheduler: Scheduler, verdict: Verdict) -> Tick | None:
     if task is None:
         return None
     ended = [task]
+    reason = with_kept_cleanup(verdict.reason) if verdict.muted else verdict.reason
     if verdict.is_cleanup:  # only a root can be closed
         ended += [family[0] for family in scheduler.roots().values() if task in family[1:]]
     elif verdict.cancelled_id:
@@ -87,10 +98,10 @@ def ending_tick(scheduler: Scheduler, verdict: Verdict) -> Tick | None:
             return Tick(cancel_id=scheduler.id_of(task))
         # The operator has named the call, which may not even await this task. If it does, an error from the task would
         # turn the call's cancellation into a failure.
-        return Tick(abort=[task.number, named.number], reason=verdict.reason)
+        return Tick(abort=[task.number, named.number], reason=reason)
     # Whoever awaits a guarded task gets the reason as an error. A task group would ignore a plain cancellation.
     guarded = [each.number for each in ended if not isinstance(each.origin, CallOrigin)]
-    return Tick(abort=[each.number for each in ended], guarded=guarded, force=verdict.is_cleanup, reason=verdict.reason)
+    return Tick(abort=[each.number for each in ended], guarded=guarded, force=verdict.is_cleanup, reason=reason)
 
 
 def _workflow_of(scheduler: Scheduler, task: Task) -> Task:

@@ -1,8 +1,9 @@
 """Runs the cleanup of a task whose tick was refused, without repeating what that tick did (rule W7 in `machine`).
 
-A cancellation runs the same ``finally`` blocks as the refused step. So the leader *mutes* the tasks that have run in
-the refused tick: it stops their direct I/O before it happens, and undoes their changes outside the instance. The rest
-of the cleanup runs as usual, and so releases locks and calls steps.
+A cancellation runs the same ``finally`` blocks as the refused step. So the leader *mutes* the task at fault: it
+stops its direct I/O before it happens, and undoes its changes outside the instance. The rest of the cleanup runs as
+usual, and so releases locks and calls steps. A task that this wakes is not muted, because that could end it in the
+middle of a step.
 """
 
 from __future__ import annotations
@@ -15,10 +16,18 @@ from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.execution import Execution
 
 CUT_SHORT = "has its cleanup cut short"
+CALLBACKS = 0
+"""Stands for the loop's callbacks among the numbers of tasks."""
+_KEPT_CLEANUP = "; the task's cleanup then ran without direct I/O, and what that has changed in self remains"
 
 
 class CutShort(Exception):
     """Muted code has tried to do I/O, or has changed something outside the instance."""
+
+
+def with_kept_cleanup(reason: str) -> str:
+    """Return the reason for a muted task's cancellation, given that of the refusal."""
+    return reason.removesuffix(_KEPT_CLEANUP).replace("the call was rolled", "that step was rolled") + _KEPT_CLEANUP
 
 
 def run_muted(machine: ActorMachine, coroutine: Any, function: Callable[..., Any], args: Any) -> Any:

@@ -18,6 +18,7 @@ from rayrdma.replication.coroutines.call_table import DIRECT, RESULT_OVERHEAD_BY
 from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.coroutines.event_loop.tasks import Task
 from rayrdma.replication.coroutines.machine import CoroutineMachine
+from rayrdma.replication.coroutines.muting import CALLBACKS
 from rayrdma.replication.coroutines.protocol import NO_RESULTS, Tick, read_tickets
 from rayrdma.replication.coroutines.scheduler import Scheduler, call_record
 from rayrdma.replication.coroutines.triage import Refusal, TimerTriage
@@ -240,13 +241,17 @@ class Planner:
     def on_refusal(self, tick: Tick, refusal: Refusal, time_ns: int) -> None:
         """Record that such a tick was refused and rolled back, for example at the state's size limit."""
         assert self._machine.scheduler is not None
-        muted = self.muted
+        muted, calls = self.muted, self._machine.scheduler.calls
+        refused = (self._inherited or self._verdicts)[-1:] if self._is_ending_task else []
         self._close_verdict()
-        if not tick.due_ns and refusal.is_fault and not refusal.stepped <= muted:
+        ended = {*tick.abort, *tick.restart, *(calls[ticket].number for ticket in tick.cancel if ticket in calls)}
+        if not tick.due_ns and refusal.is_fault and (guilty := refusal.at_fault(ended) - muted):
             # The same cleanup would be refused for ever, and would repeat its I/O each time.
-            calls, muted = self._machine.scheduler.calls, muted | refusal.stepped
-            ended = {*tick.abort, *tick.restart, *(calls[ticket].number for ticket in tick.cancel if ticket in calls)}
-            self._verdicts += [Verdict(number, tick.reason, muted=muted) for number in sorted(ended & muted)]
+            muted |= guilty
+            self._verdicts += [each._replace(muted=muted) for each in refused if each.task not in guilty]
+            # The last verdict runs first. So a guilty task that the cancellation has only woken ends before it wakes.
+            for number in sorted(ended if CALLBACKS in guilty else guilty):
+                self._verdicts.append(Verdict(number, tick.reason if number in ended else refusal.reason, muted=muted))
         elif muted:
             self._postponed |= {number: Verdict(number, tick.reason, muted=muted) for number in tick.abort}
         if tick.due_ns:

@@ -38,7 +38,7 @@ from rayrdma.replication.coroutines.event_loop.failed_frames import delays_final
 from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.coroutines.event_loop.refusals import refusal_in
 from rayrdma.replication.coroutines.event_loop.tasks import Task, close_coroutine, state_of
-from rayrdma.replication.coroutines.muting import CutShort, run_muted
+from rayrdma.replication.coroutines.muting import CALLBACKS, CutShort, run_muted
 from rayrdma.replication.coroutines.named_calls import CALL_PREFIX, MAX_ID_CHARS, TASK_PREFIX, number_in
 from rayrdma.replication.coroutines.protocol import (
     CALLER_GAVE_UP,
@@ -361,6 +361,11 @@ class Scheduler:
             self.with_effect = owners
         return has_changed or bool(execution.effect)
 
+    def has_changed_outside(self) -> bool:
+        """Return whether the leader's command has changed something outside the instance, and so will be refused."""
+        execution = self._machine.execution
+        return execution.watch is not None and not execution.is_replay and execution.watch.has_changed()
+
     def _start_parked(self) -> None:
         if self.loop.parked:
             for number in sorted(self.loop.parked):
@@ -460,12 +465,12 @@ class Scheduler:
 
     def _run_if_muted(self, function: Callable[..., Any], args: Any) -> Any:
         task = self.loop.current
-        if task is not None and task.number not in self.muted:
+        if (CALLBACKS if task is None else task.number) not in self.muted:
             return self._machine.run_user_code(function, args, {})
         try:
             return run_muted(self._machine, None if task is None else task.coroutine, function, args)
         except CutShort:
-            reason = f"it was rolled back with another task, because {self._tick_reason}"
+            reason = self._tick_reason
             if task is None:
                 return self.on_callback_error(CallCancelled(reason))
             if task.number not in self.loop.tasks:  # it has ended, and only its variables were being finalized

@@ -39,6 +39,7 @@ class Refusal(NamedTuple):
         growth_bytes: how much the tick would have added, if it was refused at the size limit.
         acting: the numbers of the tasks that have done I/O in it, or `READY`.
         stepped: the numbers of all tasks that have run in it.
+        culprit: see `StepMarker`.
     """
 
     reason: str
@@ -47,6 +48,11 @@ class Refusal(NamedTuple):
     growth_bytes: float = math.inf
     acting: tuple[int, ...] = ()
     stepped: frozenset[int] = frozenset()
+    culprit: int | None = None
+
+    def at_fault(self, suspects: Iterable[int]) -> frozenset[int]:
+        """Return the culprit if it is known, and otherwise those of some tasks that have run."""
+        return self.stepped.intersection(suspects) if self.culprit is None else frozenset({self.culprit})
 
 
 class Delay(NamedTuple):
@@ -134,8 +140,10 @@ class TimerTriage:
         self.delay(fired or [READY], refusal, now_ns)  # also if it is at fault, because its cancellation may be refused
         if not refusal.is_fault:
             return []
-        muted = refusal.stepped if refusal.acting else frozenset()  # their ``finally`` blocks may have done that I/O
-        return [Verdict(number, refusal.reason, muted=muted) for number in fired or _ready_tasks(loop)]
+        guilty = [refusal.culprit] if refusal.culprit else fired or _ready_tasks(loop)
+        # Their ``finally`` blocks may have done that I/O.
+        muted = refusal.at_fault(guilty) if refusal.acting else frozenset()
+        return [Verdict(number, refusal.reason, muted=muted) for number in guilty]
 
     def delay(self, owners: Iterable[int], refusal: Refusal, now_ns: int) -> None:
         """Keep the timers of some tasks from firing for a while."""

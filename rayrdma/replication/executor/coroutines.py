@@ -66,6 +66,7 @@ class CoroutineExecutor(StandAloneExecutor):
         self._ticks = 0
         self._acting: tuple[int, ...] = ()  # the latest tick's `Scheduler.with_effect`, which a rollback discards
         self._stepped: list[int] = []  # likewise its `StepMarker.stepped`
+        self._culprit: int | None = None  # and its `StepMarker.culprit`
         self._muted: frozenset[int] = frozenset()  # the tasks to mute in the tick that is about to run
         self._awaits_verdicts = False  # whether this term has yet to end the tasks that have stopped earlier leaders
         self._size_before = self._growth_bytes = 0  # of the latest command that was checked
@@ -158,7 +159,7 @@ class CoroutineExecutor(StandAloneExecutor):
         if request.session != OWN_SESSION or self.expired:
             return super()._apply_without_session(request, moment)
         if self._outcomes is not None and self.planner is not None:
-            self._muted, self._stepped = self.planner.muted, []
+            self._muted, self._stepped, self._culprit = self.planner.muted, [], None
         try:
             result = self.execute(request.method, request.arguments, moment)
         finally:
@@ -169,7 +170,8 @@ class CoroutineExecutor(StandAloneExecutor):
                 self.planner.on_pass(tick)
             else:
                 time_ns = max(moment.time_ns, moment.clock_ns)
-                refusal = self._refusal_of(replacement.error, moment)._replace(stepped=frozenset(self._stepped))
+                refusal = self._refusal_of(replacement.error, moment)
+                refusal = refusal._replace(stepped=frozenset(self._stepped), culprit=self._culprit)
                 self.planner.on_refusal(tick, refusal, time_ns)
         return result
 
@@ -279,7 +281,7 @@ class CoroutineExecutor(StandAloneExecutor):
             return StandAloneExecutor.run(self, command)
         before = scheduler.table.named.size
         loop = scheduler.loop
-        marker = loop.watcher = StepMarker(scheduler, self._markers.set_task)
+        marker = loop.watcher = StepMarker(scheduler, self._markers.set_task, command[0] == TICK)
         if self._muted:
             scheduler.muted.update(self._muted)
         try:
@@ -287,7 +289,7 @@ class CoroutineExecutor(StandAloneExecutor):
         finally:
             loop.watcher = None
             scheduler.muted.clear()
-        self._stepped = marker.stepped
+        self._stepped, self._culprit = marker.stepped, marker.culprit
         self._acting = tuple(task.number for task in scheduler.with_effect)
         self.size += max(0, scheduler.table.named.size - before)  # no sample predicts which command ends a workflow
         return result

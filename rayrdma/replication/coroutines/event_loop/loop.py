@@ -68,11 +68,16 @@ class Host(Protocol):
 class StepWatcher(Protocol):
     """Observes the steps of tasks in one process. Unlike a `Host`, it must not change the state."""
 
+    culprit: int | None
+
     def before_step(self, task: Task) -> None:
         """Record that a task's coroutine is about to run."""
 
     def after_step(self, children: list[int]) -> None:
         """Record that the step has ended, and has created the tasks with these numbers."""
+
+    def check_refusal(self, is_task: bool) -> None:
+        """Set `culprit` if the step or the callback that has just run makes the command's refusal certain."""
 
 
 class Timer(asyncio.TimerHandle):
@@ -175,20 +180,24 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
 
     def run_until_idle(self) -> bool:
         """Run the ready callbacks and those that they schedule. Return False if `MAX_PASSES` were not enough."""
-        ready = self.ready
+        ready, watcher = self.ready, self.watcher
         for _ in range(MAX_PASSES):
             if not ready:
                 return True
             for _ in range(len(ready)):
+                if watcher is not None and watcher.culprit is not None:
+                    return False  # the command will be rolled back, and the other tasks would repeat their I/O
                 handle: Any = ready.popleft()
                 if handle.cancelled():
                     continue
-                if type(getattr(handle._callback, "__self__", None)) is Task:  # it reports its own step
+                if is_task := type(getattr(handle._callback, "__self__", None)) is Task:  # it reports its own step
                     handle._run()
                 else:
                     self.host.run_user_code(handle._run)
                 if self._interruption is not None:
                     raise self._interruption
+                if watcher is not None:
+                    watcher.check_refusal(is_task)
         return not ready
 
     def finalize_generator(self, generator: Any) -> None:

@@ -2,9 +2,12 @@
 
 import asyncio
 import gc
+import io
 import os
 import tempfile
+import traceback
 from contextlib import asynccontextmanager, contextmanager, suppress
+from dataclasses import dataclass
 from unittest.mock import patch
 
 import pytest
@@ -61,6 +64,29 @@ class Report:
 class Socket:
     def __reduce__(self):
         raise TypeError("a socket cannot be pickled")
+
+
+@dataclass(frozen=True)
+class Declined(Exception):
+    code: int
+
+
+class Secretive(Exception):
+    __traceback__ = __cause__ = __context__ = property(lambda self: 1 / 0)
+
+
+class Payments:
+    def pay(self, kind):
+        raise kind(3)
+
+    def convert(self, kind):
+        try:
+            self.pay(kind)
+        except kind as error:
+            raise ValueError("declined") from error
+
+    def ping(self):
+        return "pong"
 
 
 class Jobs:
@@ -127,6 +153,45 @@ class Jobs:
         async with self.lock:
             finish(file, changes=False)
         return "done"
+
+    async def careless(self, file):
+        await asyncio.sleep(5)
+        finish(file)
+
+    async def patient(self, file):
+        await asyncio.sleep(5)
+        return "done"
+
+    async def hold(self, method, file):
+        async with self.lock:
+            return await getattr(self, method)(file)
+
+    async def hasty(self, file):
+        self.active += 1
+        finish(file)
+
+    async def transfer(self, file):
+        self.active -= 10
+        finish(file, changes=False)
+        self.active += 10
+        return "done"
+
+    async def nested(self, file):
+        try:
+            await asyncio.create_task(self.plain(file))
+        finally:
+            finish(file)
+
+    async def parse(self):
+        text, _rows = io.StringIO("x"), rows(0, False)
+        await asyncio.sleep(1)
+        int(text.read())
+
+    async def frames_of_child(self):
+        try:
+            await asyncio.create_task(self.parse())
+        except ValueError as error:
+            return [frame.name for frame in traceback.extract_tb(error.__traceback__)]
 
     def fail(self, file, changes):
         lines = rows(file, changes)
@@ -209,3 +274,47 @@ def test_a_finalizer_of_a_failed_call_is_watched(method):
         assert ([*map(type, errors)], os.fstat(file).st_size) == ([ValueError] * 3, 3)
         assert "in fail" in errors[0].__notes__[0]
         assert actor.counts() == (0, False, 0)
+
+
+@pytest.mark.parametrize("has_io", [True, False])
+@pytest.mark.parametrize("method", ["careless", "plain", "parent", "nested"])
+def test_a_call_that_a_refused_step_wakes_runs_once_and_to_its_end(method, has_io):
+    with jobs() as (cluster, actor, file), tempfile.TemporaryFile() as own:
+        guilty, innocent = actor.hold.remote(method, file * has_io), actor.hold.remote("transfer", own.fileno())
+        assert outcome(ray.get, innocent, timeout=60) == "done"
+        assert isinstance(outcome(ray.get, guilty, timeout=60), rayrdma.CallCancelled)
+        cluster.kill_leader(actor)
+        assert (actor.counts(), os.fstat(own.fileno()).st_size) == ((0, False, 0), 1)
+        assert os.fstat(file).st_size == has_io * (2 if method == "nested" else 1)
+
+
+@pytest.mark.parametrize("has_io", [True, False])
+@pytest.mark.parametrize("first", ["patient", "careless"])
+def test_a_guilty_call_that_another_wakes_is_cancelled_alone(first, has_io):
+    with jobs() as (_, actor, file):
+        holder, guilty = actor.hold.remote(first, 0), actor.hold.remote("hasty", file * has_io)
+        assert isinstance(outcome(ray.get, guilty, timeout=60), rayrdma.CallCancelled)
+        result = outcome(ray.get, holder, timeout=60)
+        assert result == "done" if first == "patient" else isinstance(result, rayrdma.CallCancelled)
+        assert (actor.counts(), os.fstat(file).st_size) == ((0, False, 0), has_io)
+
+
+def test_the_caller_of_a_muted_call_learns_that_its_cleanup_counts():
+    with jobs() as (_, actor, file):
+        text = str(outcome(ray.get, actor.run.remote("plain", file), timeout=60))
+        assert "the call was rolled back" not in text
+        assert text.count("what that has changed in self remains") == 1
+
+
+@pytest.mark.parametrize("kind", [Declined, Secretive])
+def test_an_exception_that_guards_its_attributes_fails_only_its_call(kind):
+    with SimulatedCluster():
+        actor = rayrdma.replicated(Payments).remote()
+        assert isinstance(outcome(ray.get, actor.convert.remote(kind), timeout=5), ValueError)
+        assert kind.__name__ in repr(outcome(actor.pay, kind))
+        assert ray.get(actor.ping.remote(), timeout=2) == "pong"
+
+
+def test_a_child_keeps_its_traceback_if_no_finalizer_of_the_user_waits():
+    with jobs() as (_, actor, _):
+        assert actor.frames_of_child()[-1] == "parse"

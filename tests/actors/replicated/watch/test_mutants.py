@@ -61,6 +61,7 @@ def with_monkeypatch(test, *args):
         test(*args, monkeypatch)
 
 
+spares_bystander = test_cleanup.test_a_call_that_a_refused_step_wakes_runs_once_and_to_its_end
 undoes_stock = test_holdings.test_so_is_one_of_a_class_attribute_or_a_default
 SCENARIOS = {
     "replaced_hook": partial(is_refused, "replacing_for_a_while"),
@@ -75,6 +76,8 @@ SCENARIOS = {
     "muted_file": opens_once,
     "muted_result": partial(test_cleanup.test_a_refused_step_ends_its_call_and_does_its_io_once, "stubborn", False),
     "muted_child": partial(test_cleanup.test_a_refused_step_ends_its_call_and_does_its_io_once, "iterating", True),
+    "woken_task": partial(spares_bystander, "careless", False),
+    "muted_bystander": partial(spares_bystander, "careless", True),
     "failed_method": partial(test_cleanup.test_a_finalizer_of_a_failed_call_is_watched, "fail"),
     "failed_coroutine": partial(test_cleanup.test_a_finalizer_of_a_failed_call_is_watched, "fail_async"),
     "failed_task": partial(test_cleanup.test_a_finalizer_of_a_failed_call_is_watched, "fail_in_task"),
