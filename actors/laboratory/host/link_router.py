@@ -80,7 +80,8 @@ class LinkRouter(Router):
     def _release(self, now: float) -> None:
         while self._held and self._held[0][0] <= now:
             due, number, receiver, envelope = heappop(self._held)
-            if not self.costs_cpu or number in self._at_cpu or self._faults.is_down(receiver):
+            is_away = receiver not in self.mailboxes or self._faults.is_down(receiver)
+            if not self.costs_cpu or number in self._at_cpu or is_away:
                 self._at_cpu.discard(number)
                 self._put(envelope, (receiver,))
             else:

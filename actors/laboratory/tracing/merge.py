@@ -19,7 +19,18 @@ from msgspec.structs import replace
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.graph import reachable_memories
 from rayrdma.model.memory import Memory
-from rayrdma.model.trace import Crashed, Delivered, Event, Issued, Lost, Responded, Sent, TookEffect, remove_same
+from rayrdma.model.trace import (
+    Crashed,
+    Delivered,
+    Event,
+    Issued,
+    Lost,
+    Responded,
+    Sent,
+    TookEffect,
+    is_same,
+    remove_same,
+)
 
 Channel = tuple[type[Event], int, int]
 Token = tuple[Channel, Any]
@@ -172,7 +183,10 @@ class _Merger:
 
 
 def _is_lost_by_link(event: Event, following: Event) -> bool:
-    return type(following) is Lost and type(event) is Sent and following.process == event.process
+    if type(following) is not Lost or type(event) is not Sent:
+        return False
+    # A process's log also has the losses of the messages to it, which may be its own.
+    return (following.process, following.to) == (event.process, event.to) and is_same(following.message, event.message)
 
 
 def _provided_by(event: Event) -> Token | None:

@@ -100,6 +100,12 @@ def test_a_loss_is_merged_after_its_send_and_never_taken_for_a_delivery():
     assert [type(event) for event in trace] == [Sent, Lost, Sent, Delivered, Sent, Lost]
 
 
+def test_the_loss_of_a_message_to_oneself_is_not_that_of_the_preceding_one():
+    log = [Sent(0, 0, 0, "own"), Sent(1, 0, 1, "other"), Lost(2, 0, 0, "own")]
+    trace = merge_trace(timed(None, 2), {0: log}, {}, {}, returned={0, 1})
+    assert trace == [*log, Delivered(2, 1, 0, "other")]
+
+
 @pytest.mark.slow
 @pytest.mark.live
 @pytest.mark.parametrize("per_actor", [1, 5])

@@ -1,12 +1,14 @@
 """The cost of links in a live round."""
 
 from dataclasses import replace
+from unittest import mock
 
 import pytest
 
 from rayrdma import After, Crash, Experiment, Links, Partition, Pause, Protocol, RunConfig, ScalingConfig
 from rayrdma.actors.laboratory.host import channel
 from rayrdma.events import Delivered, LeaderChanged, Lost, Sent, TookEffect
+from rayrdma.laboratory.link_model import LinkModel
 from rayrdma.protocols.dissemination import Decision as Word
 from tests.actors.laboratory.hosts import observed
 from tests.actors.laboratory.timed import LAYOUTS, kinds, timed
@@ -149,6 +151,17 @@ def test_what_a_process_has_sent_outlives_its_crash(groups):
     crash = Crash(process=0, at=After("write", 1))
     observation = observed(timed(last_words, faults=[crash], memories=1, links=Links(30)), *groups)
     assert (len(kinds(observation, TookEffect)), len(kinds(observation, Delivered))) == (1, 1)
+
+
+def test_a_message_may_reach_the_cpu_of_a_process_that_has_left():
+    async def call(process):
+        if process.id == 0:
+            process.send(1, Word("hello"))
+            await process.sleep(300)
+
+    scenario = timed(call, 2, [Crash(process=1, at=5)], links=Links(20, cpu=1), duration=100.0)
+    with mock.patch.object(LinkModel, "receive", return_value=None):  # as if it stopped before handling the message
+        assert observed(scenario, [0, 1]).has_run_its_duration
 
 
 def test_an_operation_takes_effect_while_its_process_is_paused():
