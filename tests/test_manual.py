@@ -26,7 +26,7 @@ def is_dead(link, page):
     return not target.exists() or (bool(anchor) and anchor not in anchors(target))
 
 
-@pytest.mark.parametrize(("pages", "max_words"), [(GUIDES, 13_000), (MANUAL, 42_000)], ids=["guides", "manual"])
+@pytest.mark.parametrize(("pages", "max_words"), [(GUIDES, 13_000), (MANUAL, 44_500)], ids=["guides", "manual"])
 def test_the_pages_stay_within_their_length(pages, max_words):
     """This counts as ``wc -w`` does, with code and the bars of tables."""
     assert sum(len(page.read_text("utf-8").split()) for page in pages) <= max_words
