@@ -21,6 +21,7 @@ from threading import Thread
 from traceback import walk_stack
 from types import FrameType, FunctionType, ModuleType
 from typing import Any
+from weakref import WeakSet
 
 from rayrdma.actors.replicated.outside.context import IN_METHODS_THREAD
 from rayrdma.replication.serde.values import MSGPACK_TYPES
@@ -38,6 +39,8 @@ _NOT_STATE = (*MSGPACK_TYPES, type, ModuleType, FrameType, Logger, Enum, Context
 """The search ends at these. The last three lead from every method's thread to its actor."""
 _THREAD_TYPES = (Thread,)  # a simulation substitutes the module's attribute, but not the items of a tuple
 _OF_CONSTRUCTOR: ContextVar[list[Thread]] = ContextVar("the threads that the running constructor has started")
+_SUBMITTED: WeakSet[Any] = WeakSet()
+"""The work that methods have given to executors. While a queue hands it to an idle thread, nothing else leads to it."""
 
 
 @cache
@@ -69,6 +72,8 @@ def install_thread_guard() -> None:
         init_work(work, *args, **kwargs)
         if (hook := get_hook()) is not None:
             _follow(work, hook)
+        if current_context(None) is not None:
+            _SUBMITTED.add(work)
 
     cls.start = recorded  # type: ignore[assignment, method-assign]
     pools._WorkItem.__init__ = followed  # type: ignore[assignment, method-assign]
@@ -144,7 +149,9 @@ def _mutable_parts(value: Any, depth: int) -> set[int]:
 
 def _refers_to(thread: Any, targets: set[int]) -> bool:
     # Search the thread's arguments before its stack, because an executor's work moves from the one to the other.
-    if _reaches([thread], targets):
+    is_worker = getattr(thread, "_target", None) is pools._worker
+    waiting = [work for work in [*_SUBMITTED] if is_worker and not (work.future.running() or work.future.done())]
+    if _reaches([thread, *waiting], targets):
         return True
     frame = sys._current_frames().get(thread.ident)
     return frame is not None and _reaches([[*each.f_locals.values()] for each, _ in walk_stack(frame)], targets)

@@ -1,14 +1,17 @@
 """Rule E8 on the threads that work for a method."""
 
 import logging
+import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import cache
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 
 import rayrdma
+from rayrdma.actors.replicated.code import stray_threads
 from rayrdma.testing import SimulatedCluster
 
 pytestmark = [pytest.mark.world, pytest.mark.versions]
@@ -129,3 +132,19 @@ def test_the_threads_of_a_step_or_a_logger_may_change_a_global(method):
             getattr(rayrdma.replicated(Fetcher).remote(), method)()
         except rayrdma.UsageError as error:
             pytest.fail(str(error))
+
+
+def test_work_that_an_idle_thread_has_yet_to_pick_up_is_found():
+    """From Python 3.13 on, a queue hands such work over in C, where neither the queue nor the thread's stack has it."""
+    instance, interval = Mock(), sys.getswitchinterval()
+    stray_threads.install_thread_guard()
+    with ThreadPoolExecutor(1) as executor:
+        worker = executor.submit(threading.current_thread).result()
+        time.sleep(0.05)  # until it waits for work
+        sys.setswitchinterval(60)  # so that it cannot run
+        try:
+            with patch.object(stray_threads, "current_context"):
+                executor.submit(id, instance)
+            assert stray_threads._refers_to(worker, {id(instance)})
+        finally:
+            sys.setswitchinterval(interval)
