@@ -90,7 +90,9 @@ def _has_comparison(view: View) -> bool:
 
 
 def _medians(view: View, rows: Sequence[Row], quantity: Quantity, measure: Measure, note: str = "") -> Figure:
-    rows = [row for row in rows if measure(row) is not None]
+    count, rows = len(rows), [row for row in rows if measure(row) is not None]
+    if len(rows) < count:  # these may be the worst runs, such as those that never detect a crash
+        note = f"{note} {count - len(rows):,} of the {count:,} runs have no value, and are left out.".lstrip()
     quantity = quantity.suited_to(measure(row) or 0 for row in rows)
     estimate = partial(medians, y_of=partial(_scaled, measure, quantity.factor))
     figure, panels, values = _against_first(view, rows, estimate, quantity.label, note, MEDIANS * view.has_spread)
