@@ -61,7 +61,7 @@ class Links:
     def __str__(self) -> str:
         """Return the text that `parse_links` reads. A matrix that is not from a file has none."""
         changed = [each.name for each in fields(self) if getattr(self, each.name) != each.default]
-        return ",".join(f"{name}={_format(getattr(self, name))}" for name in changed or ["latency"])
+        return ",".join(f"{name}={_format(getattr(self, name))}" for name in dict.fromkeys(["latency", *changed]))
 
 
 def _read_latency(value: Any) -> float | Sites:

@@ -72,7 +72,9 @@ def _result_rows(result: Result) -> Iterator[tuple[str, str]]:
     yield "rounds", f"{result.rounds}, seed {result.seed}"
     never_struck = set(result.never_struck)
     faults = [f"{fault} (never triggered)" if fault in never_struck else fault for fault in result.faults]
-    yield "faults", list_faults(faults) or "none"
+    is_timed = faults and (result.links or result.cause is Cause.DURATION)  # the other rows then count milliseconds
+    unit = f" (times in {'s' if result.engine == 'ray' else 'ms'})" if is_timed else ""
+    yield "faults", (list_faults(faults) or "none") + unit
     if result.losses:
         yield "losses", list_briefly(result.losses, "; ")
     if result.promises:
