@@ -11,7 +11,7 @@ from rayrdma.model.tasks import Event, Nursery
 
 from .load import Load
 from .messages import Operation, Redirect, Reply, Request
-from .records import TIME_DIGITS, make_value, note_reply, note_start, value_id
+from .records import RESENT_NAME, TIME_DIGITS, make_value, note_reply, note_start, value_id
 
 LATENCY = "latency"
 REDIRECT_PAUSE_SHARE = 0.1
@@ -105,11 +105,14 @@ class Client:
         """Send a request to one server after another, and return the result of the first reply."""
         process, retry = self._process, self._load.retry
         exchange = self._waiting[request.number] = _Exchange()
-        was_redirected = False
+        was_redirected, attempts = False, 0
         while exchange.reply is None:
             server = exchange.server = self._leader
             exchange.sent_at, exchange.redirect = process._clock(), None
             process.send(server, request)
+            if attempts:
+                process.note(RESENT_NAME, request.number)
+            attempts += 1
             await self._wait(exchange, retry)
             while exchange.reply is None and exchange.redirect is None and self._is_queued(exchange):
                 await self._wait(exchange, retry)
@@ -117,14 +120,16 @@ class Client:
                 break
             named = None if exchange.redirect is None else exchange.redirect.leader
             if self._leader == server:  # otherwise another session has already moved on
-                self._leader = (
-                    named if named is not None and 0 <= named < self._servers else (server + 1) % self._servers
-                )
+                self._leader = self._server_or(named, (server + 1) % self._servers)
             if exchange.redirect is not None and was_redirected:
                 await self._wait(exchange, REDIRECT_PAUSE_SHARE * retry)
             was_redirected = exchange.redirect is not None
         del self._waiting[request.number]
         return exchange.reply.result
+
+    def _server_or(self, named: int | None, default: int) -> int:
+        """Return the server that a message names. A Byzantine server may name anything."""
+        return named if named is not None and 0 <= named < self._servers else default
 
     def _is_queued(self, exchange: _Exchange) -> bool:
         """Return whether replies to earlier requests are still arriving.
@@ -147,7 +152,8 @@ class Client:
             if exchange is None or exchange.reply is not None:  # a retry was answered too
                 continue
             if isinstance(message, Reply):  # it counts even if it answers an earlier attempt
-                exchange.reply, self._leader = message, server
+                exchange.reply = message
+                self._leader = self._server_or(message.leader, server)
                 self._replied_at, self._replied_sent_at = self._process._clock(), exchange.sent_at
             elif server == exchange.server and exchange.redirect is None:
                 exchange.redirect = message

@@ -34,10 +34,11 @@ class Request(Record, frozen=True, tag="request"):
 
 
 class Reply(Record, frozen=True, tag="reply"):
-    """The result of the client's request with this number."""
+    """The result of the client's request with this number, and the server for its next requests if not the sender."""
 
     number: int
     result: str | None
+    leader: int | None = None
 
 
 class Redirect(Record, frozen=True, tag="redirect"):

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from rayrdma.laboratory.checks.observation import Observation
 
-from .records import TIME_DIGITS, Call, read_calls
+from .records import RESENT_NAME, TIME_DIGITS, Call, read_calls
 
 MIN_BACKLOG = 20
 """A client has a backlog if this many arrivals were expected after its last one. Chance explains that once in e^20."""
@@ -24,7 +24,7 @@ class _Backlog(NamedTuple):
 
 
 def performance(observation: Observation) -> dict[str, float | None]:
-    """Return the throughput in requests per second, the times in milliseconds, and the unanswered requests."""
+    """Return the throughput in requests per second, the times in milliseconds, and counts of requests."""
     calls = read_calls(observation)
     answered = sorted((call.answered, call.due) for call in calls if call.answered is not None)
     is_whole = observation.has_run_its_duration or observation.ended  # or else a limit has cut the round short
@@ -47,6 +47,7 @@ def performance(observation: Observation) -> dict[str, float | None]:
         "latency_p99": percentile(0.99),
         "longest_outage": _longest_outage(answered, min([*waiting, *(each.since for each in backlogs), end]), end),
         "unanswered": len(calls) - len(answered) + round(sum(backlog.requests for backlog in backlogs)),
+        "resent": len(observation.samples.get(RESENT_NAME, ())),
     }
 
 

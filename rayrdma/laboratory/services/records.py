@@ -22,6 +22,8 @@ from rayrdma.model.process import Process
 from .messages import Operation, Request
 
 SAMPLE_NAME = "_requests"
+RESENT_NAME = "_resent"
+"""A separate sample for each time that a request is sent again."""
 OPERATIONS: tuple[Operation, ...] = get_args(Operation)
 START_SAMPLES, REPLY_SAMPLES = 4, 2
 TIME_DIGITS = 6

@@ -59,18 +59,22 @@ class Service(Load, Protocol):
     async def serve(self) -> None:
         """Run one server, usually for ever. After a restart, this is called again on a new object."""
 
-    def reply(self, request: Request, result: str | None) -> None:
-        """Send a request's result to its client, which sends its next requests to this server."""
-        self.process.send(request.client, Reply(request.number, result))
+    def reply(self, request: Request, result: str | None, leader: int | None = None) -> None:
+        """Send a request's result to its client, which sends its next requests to ``leader``, or to this server."""
+        self.process.send(request.client, Reply(request.number, result, self._server(leader)))
 
     def redirect(self, request: Request, leader: int | None = None) -> None:
         """Tell a request's client to retry at ``leader``, or at the next server if the leader is unknown."""
-        if leader is not None and leader not in range(self.process.n):
+        self.process.send(request.client, Redirect(request.number, self._server(leader)))
+
+    def _server(self, leader: int | None) -> int | None:
+        if leader is None:
+            return None
+        if leader not in range(self.process.n):
             raise ProtocolError(
                 f"p{self.process.id} redirects to {leader!r}; pass a server's id, or None ({caller_location()})"
             )
-        # Omega names a client while all servers are down.
-        self.process.send(request.client, Redirect(request.number, leader if leader in self.servers else None))
+        return leader if leader in self.servers else None  # Omega names a client while all servers are down
 
     async def propose(self, value: Value) -> None:
         """Run a server or a client, depending on the process's id."""

@@ -8,12 +8,14 @@ import pytest
 from rayrdma import (
     Crash,
     Down,
+    Experiment,
     KeyValueStore,
     Links,
     Observation,
     ProtocolError,
     Record,
     Request,
+    ScalingConfig,
     Service,
     UsageError,
     Violation,
@@ -32,6 +34,7 @@ def test_without_a_duration_each_client_makes_its_requests_and_the_round_is_done
         "latency_p99": 2,
         "longest_outage": 2,
         "unanswered": 0,
+        "resent": 0,
     }
     assert {name: len(samples) for name, samples in result.samples.items()} == {"latency": 15}
 
@@ -98,6 +101,24 @@ def test_links_without_any_cost_do_not_stop_the_time_for_ever(monkeypatch: pytes
     monkeypatch.setattr("rayrdma.laboratory.inputs.event_limit.EVENT_LIMIT", 1000)
     with pytest.raises(UsageError, match="no time has passed in 1,000 events"):
         run(SINGLE, links=Links(latency=0), duration=1)
+
+
+@pytest.mark.parametrize(("head", "latency", "resent"), [(0, 3, 0), (None, 5, 18)])
+def test_a_reply_can_name_the_server_for_the_next_request(head: int | None, latency: int, resent: int) -> None:
+    class Chain(Single):
+        async def serve(self) -> None:
+            process, store = self.process, KeyValueStore()
+            while True:
+                sender, request = await process.receive(Request)
+                if process.id == 0:
+                    process.send(1, request)
+                elif sender == 0:
+                    self.reply(request, store.apply(request), head)
+                else:
+                    self.redirect(request, 0)
+
+    metrics = Experiment(Chain, scaling=ScalingConfig(2)).run().metrics
+    assert (metrics["latency_p50"], metrics["resent"]) == (latency, resent)
 
 
 def test_the_parameters_shape_the_requests() -> None:
