@@ -252,7 +252,8 @@ class _Driver(Coroutine[Any, Any, Any]):
         del loop.tasks[task.number], self._task
         frees_frames = loop.host.on_task_end(task, outcome)
         task._rayrdma.coroutine = task._rayrdma.origin = None
-        if frees_frames:  # the traceback is about to become part of a cycle with the task
+        # The traceback is about to become part of a cycle with the task. That of an interruption is logged instead.
+        if frees_frames and loop._interruption is None:
             loop.host.run_user_code(drop_tracebacks, outcome)
         if eviction_error is not None and isinstance(outcome, asyncio.CancelledError):
             raise eviction_error from None  # a cancellation would silently end the tasks that await this one
