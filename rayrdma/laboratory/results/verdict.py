@@ -72,12 +72,11 @@ def _find_cause(observation: Observation, checked: Sequence[Checked], ended: boo
     # A process that waits at a timeout may only be late, so the holdup comes before the waits.
     if observation.holdup is not None:
         return _HOLDUPS[observation.holdup]
-    # Servers wait for requests for ever, so with a duration only a missing decision is a sign of blocking.
-    is_timed = observation.has_run_its_duration or (
-        observation.duration is not None and observation.ended and not observation.protocol.decides
-    )
+    # A round that comes to rest early is blocked as it would be without a duration.
+    has_rested = observation.ended and not (observation.protocol.decides or blocked(observation))
+    is_timed = observation.has_run_its_duration or (observation.duration is not None and has_rested)
     if is_timed and not observation._shortage:
-        if observation.protocol.decides and not observation.decisions and must_terminate(observation):
+        if observation.protocol.decides and must_terminate(observation) and _lacks_a_decision(observation):
             return Cause.CUT_OFF
         return Cause.CHECK_NOT_RUN if _missed_checks(checked) else Cause.DURATION
     if blocked(observation):
@@ -97,6 +96,18 @@ def _find_cause(observation: Observation, checked: Sequence[Checked], ended: boo
     if observation.absent:
         return Cause.CUT_OFF
     return Cause.ALL_SETTLED if observation.finished else Cause.ALL_CRASHED
+
+
+def _lacks_a_decision(observation: Observation) -> bool:
+    return not observation.decisions or bool(_still_deciding(observation))
+
+
+def _still_deciding(observation: Observation) -> list[str]:
+    """Return the processes ("p0") that still owe their single decision. The replicas of a log owe no last slot."""
+    if any(decided.slot for decided in observation.decisions):
+        return []
+    exempt = observation.finished | observation.crashed | observation.byzantine | observation.absent.keys()
+    return [f"p{process}" for process in range(observation.n - observation.protocol.clients) if process not in exempt]
 
 
 def _holds_despite_losses(cause: Cause, observation: Observation) -> bool:
@@ -126,7 +137,9 @@ def _explain(cause: Cause, observation: Observation, checked: Sequence[Checked])
             elif observation.decisions:
                 parts.append(_describe_decisions(observation))
         case Cause.CUT_OFF if observation.has_run_its_duration:
-            parts = [f"no process decided within {observation.duration:g} ms, so a longer --duration may help"]
+            late = _still_deciding(observation)
+            what = f"{list_parties(late)} did not decide" if observation.decisions else "no process decided"
+            parts = [f"{what} within {observation.duration:g} ms, so a longer --duration may help"]
         case Cause.DECIDED:
             parts = [_describe_decisions(observation), *describe_excused(excused(observation))]
         case Cause.WAITING | Cause.ROUND_LIMIT:
