@@ -32,6 +32,10 @@ def linearizability(observation: Observation) -> Violation | None:
     is_complete = observation.ended or observation.duration is not None or len(observation.finished) == n
     if is_complete and all(call.answered is None for call in calls):
         raise CannotCheck("no request was answered")
+    for call in calls:
+        if call.operation == "write" and call.result != EMPTY:
+            what = f"{_describe(call)}, returned {describe_value(call.result, n)}"
+            return Violation("linearizability", f"{what}, but a write returns None")
     lines = _number_lines(calls, observation)
     steps_by_key: defaultdict[int, list[Step]] = defaultdict(list)
     for call in calls:
@@ -86,10 +90,7 @@ def _explain(steps: Sequence[Step], calls: Sequence[Call], lines: Mapping[int, i
     line = replies[bisect_left(replies, True, key=lambda until: not is_linearizable_until(EMPTY, steps, until))]
     call = next(call for call in calls if call.answered is not None and lines[call.reply_position] == line)
     verb = "replaced" if call.operation == "swap" and call.result == call.expected else "found"
-    what = (
-        f"p{call.client}'s request {call.number}, a {call.operation} from {call.started:.9g} to {call.answered:.9g} "
-        f"ms, {verb} {describe_value(call.result, n)} in key {call.key}"
-    )
+    what = f"{_describe(call)}, {verb} {describe_value(call.result, n)} in key {call.key}"
     begun, started = [step for step in steps if step.invoked < line], lines[call.start_position]
     concurrent_writes = sum(step.ends > started and step.leaves is not NOTHING for step in begun)
     if len(begun) * (1 + concurrent_writes) <= MAX_EXPLAINING_STEPS and (found := counterexample(EMPTY, begun)):
@@ -97,3 +98,9 @@ def _explain(steps: Sequence[Step], calls: Sequence[Call], lines: Mapping[int, i
         if held and call.result not in held:
             return f"{what}, but the key held {list_briefly([describe_value(value, n) for value in held], ' or ')}"
     return f"{what}, which no order of the requests explains"
+
+
+def _describe(call: Call) -> str:
+    return (
+        f"p{call.client}'s request {call.number}, a {call.operation} from {call.started:.9g} to {call.answered:.9g} ms"
+    )

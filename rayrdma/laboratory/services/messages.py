@@ -17,8 +17,8 @@ class Request(Record, frozen=True, tag="request"):
         client: the id of the process that awaits the reply.
         session: one of that client's sessions. A session sends its next request only after the reply to the last.
         number: increases from each request of a client to its next.
-        operation: a ``read`` returns the key's value, which is None at first. A ``write`` stores ``value``. A ``swap``
-            stores ``value`` if the key holds ``expected``, and in either case returns the value that it found.
+        operation: a ``read`` returns the key's value, which is None at first. A ``write`` stores ``value``, and returns
+            None. A ``swap`` stores ``value`` if the key holds ``expected``, and in either case returns what it found.
     """
 
     client: int

@@ -44,6 +44,8 @@ class Single(Service):
             if request.operation != "read":
                 earlier[request.key] = store.values.get(request.key)
             result = store.apply(request)
+            if self.bug == "babbles" and request.operation == "write":
+                result = "garbage"
             self.reply(request, result[:-1] if self.bug == "truncates" and result else result)
 
 

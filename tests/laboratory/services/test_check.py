@@ -67,6 +67,7 @@ def read_after_write(gap: float) -> Script:
         ("loses", None, "found .*, but the key held"),
         ("repeats,retry=5,reads=0,swaps=1", Links(loss=0.1), r"p(\d)'s request (\d+), a swap .* found p\1#\2 in"),
         ("truncates", None, "found a value that no client wrote"),
+        ("babbles", None, "a write from .* returned a value that no client wrote, but a write returns None"),
     ],
 )
 def test_a_bug_is_caught(bug: str, links: Links | None, finding: str) -> None:
@@ -158,7 +159,7 @@ def test_the_verdict_is_that_of_trying_every_order() -> None:
             values = [0, *(call["value"] for call in calls if call["operation"] != "read")]
             if (waiting := [call for call in calls if "ends" not in call]) and (len(calls) == 5 or rng.random() < 0.5):
                 call = rng.choice(waiting)
-                call.update(ends=time, result=rng.choice(values[-2:]))
+                call.update(ends=time, result=rng.choice(values[-2:]) * (call["operation"] != "write"))
                 script.reply(0, 1, call["number"], call["result"])
             elif len(calls) < 5:
                 call = {"number": time + 1, "operation": rng.choice(["read", "write", "swap"]), "starts": time}
