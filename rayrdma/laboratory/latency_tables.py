@@ -12,7 +12,7 @@ import re
 import unicodedata
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import combinations
 from typing import Any
 
@@ -32,8 +32,12 @@ _THOUSANDS = re.compile(r"[+-]?[1-9]\d{0,2}[.,]\d{3}")
 _BLANK = re.compile(r":?[-\u2010-\u2015]*:?|x|#?n/?a|nan|null|<na>", re.IGNORECASE)
 _COMMENT = re.compile(r'\s*"?((#|%|//)(\s|$)|sep=."?$)', re.IGNORECASE)
 _STATED_UNIT = re.compile(
-    rf"(?:[(\[_]|\bin |\blatency )({_UNIT})\b|\b({'|'.join(_UNIT_WORDS)})\b|^({_UNIT})$", re.IGNORECASE | re.MULTILINE
+    rf"(?:[(\[_]|\bin |\b(?:latency|latencies|delay|units?)[ ,:/=]+)({_UNIT})(?![\w-])"  # but not "in us-east"
+    rf"|(?<!\d )\b(μs|{'|'.join(_UNIT_WORDS)})\b"  # but not "over 60 seconds"
+    rf"|^({_UNIT})$",
+    re.IGNORECASE | re.MULTILINE,
 )
+_PLURAL = re.compile(r"(?<=\w)(?<!latency)(?<!delay)(?<!time)\(s\)", re.IGNORECASE)
 _ROUND_TRIP = re.compile(r"(?<![a-z])(rtts?|round.?trips?|ping)(?![a-z])", re.IGNORECASE)
 _ONE_WAY = re.compile(r"one.?way|hal[fv]|/ ?2\b", re.IGNORECASE)
 _NAME_THE_SITES = "write the sites' names in the first row and the first column"
@@ -87,7 +91,7 @@ class Table:
     unit: str = "ms"
 
     @classmethod
-    def unnamed(cls, rows: Sequence[Sequence[Any]], source: str = source, unit: str = unit) -> Table:
+    def unnamed(cls, rows: Sequence[Sequence[Any]], source: str = source) -> Table:
         """Return the table of rows without names. The sites are numbered from 0."""
         for number, row in enumerate(rows, 1):
             if len(row) != len(rows):
@@ -96,7 +100,7 @@ class Table:
                     "give each site one row and one column"
                 )
         names = [str(site) for site in range(len(rows))]
-        return cls(names, list(zip(names, rows, strict=True)), source, unit)
+        return cls(names, list(zip(names, rows, strict=True)), source)
 
     def matrix(self) -> Matrix:
         """Return the latency from each site to each site, or raise UsageError."""
@@ -179,17 +183,19 @@ def find_table(text: str, source: str) -> Table | None:
     start = first_with_numbers if header_at is None else header_at
     # A line without numbers below the table is a footnote, unless it is the empty row of a triangle.
     header = set() if header_at is None else {*map(_key, rows[start])}
+    footnotes: Rows = []
     while len(rows) > start + 1 and not any(map(_is_number, rows[-1])) and _key(_first_cell(rows[-1])) not in header:
-        rows.pop()
-    table, caption = _without_empty_columns(rows[start:]), rows[:start]
+        footnotes.append(rows.pop())
+    table, caption = _without_empty_columns(rows[start:]), [*rows[:start], *footnotes]
     if header_at is not None:
         caption.append(table[0][:1] if _key(table[0][0]) not in {_key(row[0]) for row in table[1:]} else [])
     described = "\n".join([*filter(_COMMENT.match, lines), *(cell for row in caption for cell in row)])
-    unit = _stated_unit(unicodedata.normalize("NFKC", described))
-    found = _without_header(table, source, unit) if header_at is None else _with_header(table, source, unit)
-    if found is not None and (word := _ROUND_TRIP.search(described)) and not _ONE_WAY.search(described):
+    found = _without_header(table, source) if header_at is None else _with_header(table, source)
+    if found is None:
+        return None
+    if (word := _ROUND_TRIP.search(described)) and not _ONE_WAY.search(described):
         raise UsageError(f"{source} says {word[0]!r}, but latencies are one-way; halve them, and write 'one-way' there")
-    return found
+    return replace(found, unit=_stated_unit(unicodedata.normalize("NFKC", described), source))
 
 
 def _split(lines: Sequence[str], source: str) -> Rows:
@@ -231,7 +237,7 @@ def _find_header(rows: Rows, first_with_numbers: int) -> int | None:
     return None
 
 
-def _with_header(table: Rows, source: str, unit: str) -> Table | None:
+def _with_header(table: Rows, source: str) -> Table | None:
     header, *rows = table
     if header[1:2] and all(row[0].isdecimal() and not _is_number(row[1]) and row[1] in header for row in rows):
         header, *rows = (row[1:] for row in table)  # the rows are numbered, as by pandas
@@ -240,21 +246,21 @@ def _with_header(table: Rows, source: str, unit: str) -> Table | None:
     if any(_key(row[0]) == _key(header[0]) != "" for row in rows):  # R writes no corner cell
         header = ["", *header[: -1 if _is_blank(header[-1]) else None]]
     if _is_number(header[1]) or not any(_is_number(row[0]) for row in rows):
-        return Table(header[1:], [(name, cells) for name, *cells in rows], source, unit)
+        return Table(header[1:], [(name, cells) for name, *cells in rows], source)
     if len(rows) == len(header) and _has_diagonal(rows):  # only the columns have names
-        return Table(header, list(zip(header, rows, strict=True)), source, unit)
+        return Table(header, list(zip(header, rows, strict=True)), source)
     if len(header) > MAX_COLUMNS or len(rows) == len(header):
         raise UsageError(f"{source} has names above its columns but none before its rows; {_NAME_THE_SITES}")
     return None
 
 
-def _without_header(rows: Rows, source: str, unit: str) -> Table | None:
+def _without_header(rows: Rows, source: str) -> Table | None:
     if _is_edge_list(rows):
         return None
     if not any(_is_number(row[0]) or _is_blank(row[0]) for row in rows):  # only the rows have names
         if len(rows[0]) != len(rows) + 1:
             raise UsageError(f"{source} has names before its rows but none above its columns; {_NAME_THE_SITES}")
-        return Table([row[0] for row in rows], [(name, cells) for name, *cells in rows], source, unit)
+        return Table([row[0] for row in rows], [(name, cells) for name, *cells in rows], source)
     width = len(rows[0])
     if rows[0] == [*map(str, range(width))] and len(rows) == width + 1 and _has_diagonal(rows[1:]):
         rows = rows[1:]  # pandas numbers the columns
@@ -262,7 +268,7 @@ def _without_header(rows: Rows, source: str, unit: str) -> Table | None:
         # A triangle without a diagonal has lost its empty row and column, and would be read with one site too few.
         if any(_is_blank(cell) for row in rows for cell in row) and not _has_diagonal(rows, must_be_zero=True):
             raise UsageError(f"{source} has cells without a latency, and no names; {_NAME_THE_SITES}")
-        return Table.unnamed(rows, source, unit)
+        return Table.unnamed(rows, source)
     if len(rows) == width:
         raise UsageError(
             f"{source} may be a matrix or a list of edges; {_NAME_THE_SITES}, or source,target,latency above"
@@ -290,11 +296,16 @@ def _without_empty_columns(rows: Rows) -> Rows:
     return [[row[at] for at in kept] for row in padded]
 
 
-def _stated_unit(caption: str) -> str:
-    """Return the unit that a title or the corner cell states, such as ``latency (us)``, or else milliseconds."""
-    found = _STATED_UNIT.search(caption)
-    unit = found[found.lastindex or 0].lower() if found else "ms"
-    return _UNIT_WORDS.get(unit, unit)
+def _stated_unit(caption: str, source: str) -> str:
+    """Return the unit that the text around a table states, such as ``latency (us)``, or else milliseconds."""
+    words = [found[found.lastindex or 0] for found in _STATED_UNIT.finditer(_PLURAL.sub("", caption))]
+    spellings = {"μs": "us", **_UNIT_WORDS}
+    # Those capitals are probably the country, and a wrong guess would change every latency by a factor of 1000.
+    units = {spellings.get(word.lower(), word.lower()) for word in words if word != "US"}
+    if words and len(units) != 1:
+        said = " and ".join(map(repr, dict.fromkeys(words)))
+        raise UsageError(f"{source} says {said}, which leaves its unit unclear; state one unit, as in 'latency (ms)'")
+    return units.pop() if units else "ms"
 
 
 def _first_cell(row: Sequence[str]) -> str:

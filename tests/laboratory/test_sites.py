@@ -92,6 +92,23 @@ def test_sites_without_names_are_numbered(tmp_path: Path, text: str) -> None:
     assert (sites.names, sites.matrix) == (("0", "1", "2"), MATRIX)
 
 
+@pytest.mark.parametrize(
+    ("text", "factor"),
+    [
+        (CLEAN.replace("site", "Region(s)"), 1),
+        (CLEAN.replace("site", "latency(s)"), 1000),
+        ("# measured in us-east-1\n" + CLEAN, 1),
+        ("Latency in US regions (ms)\n" + CLEAN, 1),
+        ("Means over 60 seconds\n" + CLEAN, 1),
+        ("Unit: us\n" + CLEAN, 0.001),
+        ("One way / \u00b5s\n" + CLEAN, 0.001),
+        (CLEAN + "All values are in microseconds\n", 0.001),
+    ],
+)
+def test_a_unit_counts_wherever_it_is_stated_and_no_other_word_does(tmp_path: Path, text: str, factor: float) -> None:
+    assert read(tmp_path, text).between(0, 1) == pytest.approx(30 * factor)
+
+
 def test_the_row_is_the_sender(tmp_path: Path) -> None:
     assert read(tmp_path, ",a,b\nb,7,0.25\na,0.5,5\n").matrix == ((0.5, 5), (7, 0.25))
 
@@ -114,6 +131,9 @@ def test_the_row_is_the_sender(tmp_path: Path) -> None:
         (";a;b\na;0,5;1.500\nb;30;0\n", "may mark thousands"),
         (CLEAN.replace(".", ","), "has a column without a name"),
         (CLEAN.replace("site", "RTT (ms)"), "says 'RTT', but latencies are one-way"),
+        (CLEAN + "These are round trips\n", "says 'round trips', but latencies are one-way"),
+        ("Latency in US regions\n" + CLEAN, "says 'US', which leaves its unit unclear"),
+        ("In seconds\n" + CLEAN.replace("site", "(ms)"), "says 'seconds' and 'ms', which leaves its unit unclear"),
         ("0,1,2,3\n1,0,4,5\n2,4,0,6\n", "is not square"),
         ("1,30,35\n31,1,65\n36,66,1\n", "may be a matrix or a list of edges"),
         (",1,2,3,4,9\n,,5,6,7,8\n,,,8,9,7\n,,,,9,6\n,,,,,5\n,,,,,\n", "no names"),
