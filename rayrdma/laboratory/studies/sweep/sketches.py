@@ -70,6 +70,8 @@ def sketch(times: ArrayLike, values: ArrayLike, duration: float | None) -> Sketc
 
     width = _bin_width(at, duration)
     bins = math.ceil(round(duration / width, 9)) if duration else int(at.max() / width) + 1
+    if duration:  # no bin includes its end, or the last one would count a periodic note once more than the others
+        at, noted = at[at < duration], noted[at < duration]
     # The margin keeps a time such as 0.3 from falling into the bin before it.
     index = np.clip((at / width + 1e-9).astype(int), 0, bins - 1)
     counts, sums = np.bincount(index, minlength=bins), np.bincount(index, noted, bins)
@@ -91,9 +93,12 @@ def _bin_width(times: Floats, duration: float | None) -> float:
 
 def pooled_cdf(sketches: Sequence[Sketch]) -> Band:
     """Return the share of all values of some runs that are at most x."""
-    x = np.unique(np.concatenate([each.values for each in sketches]))
+    x, index = np.unique(np.concatenate([each.values for each in sketches]), return_inverse=True)
     if len(x) > MAX_CURVE_POINTS:
-        x = x[np.linspace(0, len(x) - 1, MAX_CURVE_POINTS).round().astype(int)]
+        # Evenly spaced positions keep the tail, but may skip the step of a frequent value. Even shares keep that.
+        covered = np.bincount(index, np.concatenate([np.diff([0, *each.ranks]) for each in sketches])).cumsum()
+        by_share = np.searchsorted(covered, np.linspace(0, covered[-1], MAX_CURVE_POINTS))
+        x = x[np.union1d(by_share, np.linspace(0, len(x) - 1, MAX_CURVE_POINTS).round().astype(int))]
     ranks = np.array([np.array([0, *each.ranks])[np.searchsorted(each.values, x, side="right")] for each in sketches])
     totals = ranks[:, -1:]
     pooled = ranks.sum(axis=0) / totals.sum()

@@ -29,6 +29,15 @@ def test_the_cdf_weighs_each_value_equally_and_has_the_spread_of_the_runs():
     assert np.array(cdf).tolist() == [[1, 2], [75 / 120, 1], [0.5, 1], [1, 1]]
 
 
+@pytest.mark.parametrize("runs", [10, 11, 12])
+def test_the_cdf_of_many_runs_keeps_the_step_of_a_frequent_value(runs):
+    rng = np.random.default_rng(0)
+    values = np.hstack([rng.uniform(0, 1, (runs, 300)), np.full((runs, 400), 5), rng.uniform(100, 200, (runs, 300))])
+    cdf = pooled_cdf([sketch(np.zeros(1000), each, None) for each in values])
+    drawn = cdf.value[np.searchsorted(cdf.x, [4, 5, 50], side="right") - 1]
+    assert drawn == pytest.approx([0.3, 0.7, 0.7], abs=0.005)
+
+
 def test_runs_with_one_value_each_give_one_cdf_without_a_band():
     cdf = pooled_cdf([sketch([0], [value], None) for value in (3, 1, 2, 2)])
     assert np.array(cdf).tolist() == [[1, 2, 3], *[[0.25, 0.75, 1]] * 3]
@@ -40,6 +49,12 @@ def test_an_outage_has_a_rate_of_zero_and_no_value_and_a_short_last_bin_has_its_
     assert (rate.x[1], rate.x[-1]) == (10, 1005)
     assert rate.value.tolist() == [1000] * 30 + [0] * 20 + [1000] * 51
     assert np.nan_to_num(mean.value).tolist() == [7] * 30 + [0] * 20 + [7] * 51
+
+
+@pytest.mark.parametrize("duration", [100, 1000, 1005])
+def test_a_steady_rate_has_no_spike_at_the_end(duration):
+    rate, _ = timelines([sketch(range(duration + 1), [7] * (duration + 1), duration)], runs=1)
+    assert {*rate.value.tolist()} == {1000}
 
 
 def test_runs_of_different_lengths_merge_and_a_run_without_notes_counts():
