@@ -10,6 +10,7 @@ from rayrdma.laboratory.checks.outcome import blocked, has_used_up_rounds, must_
 from rayrdma.laboratory.checks.registry import Checked
 from rayrdma.laboratory.faults.listing import MAX_FULL_LIST, list_briefly, list_parties
 from rayrdma.laboratory.inputs.reference import LOGS
+from rayrdma.laboratory.services.performance import stalled_since
 from rayrdma.model.tasks import Shortfall
 
 from .quantities import format_count
@@ -136,6 +137,8 @@ def _explain(cause: Cause, observation: Observation, checked: Sequence[Checked])
                 parts += ["it came to rest before that", *_describe_waits(observation.undecided)]
             elif observation.decisions:
                 parts.append(_describe_decisions(observation))
+            elif (last_reply := stalled_since(observation)) is not None:  # its clients retry, so it never rests
+                parts.append(f"no request was answered after {last_reply:g} ms")
         case Cause.CUT_OFF if observation.has_run_its_duration:
             late = _still_deciding(observation)
             what = f"{list_parties(late)} did not decide" if observation.decisions else "no process decided"

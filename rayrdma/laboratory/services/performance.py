@@ -51,6 +51,17 @@ def performance(observation: Observation) -> dict[str, float | None]:
     }
 
 
+def stalled_since(observation: Observation) -> float | None:
+    """Return the time of the last reply, if the round has run its duration and ends in an outage beyond ``retry``."""
+    calls = read_calls(observation)
+    replies = [call.answered for call in calls if call.answered is not None]
+    waiting = [call.started for call in calls if call.answered is None and call.client not in observation.crashed]
+    if not (replies and waiting and observation.duration):
+        return None
+    outage = observation.duration - max(max(replies), min(waiting))
+    return max(replies) if outage > getattr(observation.protocol, "retry", math.inf) else None
+
+
 def _estimate_backlogs(calls: Sequence[Call], observation: Observation, end: float) -> list[_Backlog]:
     """Return the backlogs at their expected sizes. Far beyond capacity, their arrivals are too many to draw."""
     if observation.duration is None:

@@ -1,6 +1,7 @@
 """A subclass of `Service` has only servers. The clients, the check and the metrics come with it."""
 
 import math
+import re
 from typing import Any
 
 import pytest
@@ -77,6 +78,12 @@ def test_an_outage_that_lasts_until_the_end_counts(load: str) -> None:
     result = run(f"{SINGLE},{load}", faults=[Crash(process=0, at=100)], duration=1000)
     assert result.metrics["longest_outage"] == pytest.approx(900, abs=5)
     assert result.metrics["latency_p99"] > 800
+    assert re.fullmatch(r"the round lasted its 1000 ms; no request was answered after [\d.]+ ms", result.reason)
+
+
+@pytest.mark.parametrize("load", ["clients=2", "rate=1"])
+def test_a_service_that_is_busy_or_idle_at_the_end_has_not_stalled(load: str) -> None:
+    assert run(f"{SINGLE},{load}", duration=3000).reason == "the round lasted its 3000 ms"
 
 
 def test_clients_retry_under_loss_and_each_request_takes_effect_once() -> None:
