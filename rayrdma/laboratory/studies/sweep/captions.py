@@ -46,6 +46,11 @@ def describe_method(rows: Sequence[Row], subject: str, constants: str = "") -> s
     return f"{f'{subject}, measured' if subject else 'Measured'} {', '.join(details)}; {runs} per point."
 
 
+def describe_missing(present: int, runs: int) -> str:
+    """Count the runs without a value. They may be the worst ones, such as those that never detect a crash."""
+    return f"{runs - present:,} of the {runs:,} runs have no value, and are left out." if present < runs else ""
+
+
 def describe_conditions(grid: Grid) -> str:
     """Return the sentences about the duration, the links and the faults, or nothing if there are none."""
     settings, sentences = grid.settings, []

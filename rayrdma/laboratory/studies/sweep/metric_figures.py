@@ -14,7 +14,7 @@ from rayrdma.laboratory.results.plots import RULE
 
 from .axes import format_tick, scale_measured, scale_names, scale_positions, scale_shares
 from .canvas import MAX_PANELS, Drawn, Style, offset, wrapped_panels
-from .captions import OFFSET
+from .captions import OFFSET, describe_missing, join_sentences
 from .columns import metrics_of
 from .curves import Estimate, deciding_shares, medians
 from .dimensions import Arrangement, Curve, Dimension
@@ -76,7 +76,8 @@ def draw_outcomes(view: View) -> Iterator[Drawn]:
     column, name, unit = ("seconds", "Time", "s") if view.rows[0].engine == LIVE else ("delays", "Delays", "")
     if any(getattr(row, column) is not None for row in succeeded):
         time = Quantity(f"{name} to the first decision", unit)
-        yield Drawn("time", "Time to the first decision", _medians(view, succeeded, time, attrgetter(column)))
+        figure = _medians(view, succeeded, time, attrgetter(column), "Only the runs that decided.")
+        yield Drawn("time", "Time to the first decision", figure)
     note = "Totals of all processes until the end, without blocked runs."
     for column, title in COSTS.items():
         if any(getattr(row, column) for row in succeeded):
@@ -91,8 +92,7 @@ def _has_comparison(view: View) -> bool:
 
 def _medians(view: View, rows: Sequence[Row], quantity: Quantity, measure: Measure, note: str = "") -> Figure:
     count, rows = len(rows), [row for row in rows if measure(row) is not None]
-    if len(rows) < count:  # these may be the worst runs, such as those that never detect a crash
-        note = f"{note} {count - len(rows):,} of the {count:,} runs have no value, and are left out.".lstrip()
+    note = join_sentences(note, describe_missing(len(rows), count))
     quantity = quantity.suited_to(measure(row) or 0 for row in rows)
     estimate = partial(medians, y_of=partial(_scaled, measure, quantity.factor))
     figure, panels, values = _against_first(view, rows, estimate, quantity.label, note, MEDIANS * view.has_spread)

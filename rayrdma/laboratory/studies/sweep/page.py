@@ -5,8 +5,8 @@ from __future__ import annotations
 import warnings
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from functools import partial
 from pathlib import Path
+from statistics import median
 
 import matplotlib
 from matplotlib.layout_engine import ConstrainedLayoutEngine
@@ -17,12 +17,12 @@ from rayrdma.laboratory.results.quantities import format_count
 from rayrdma.laboratory.results.result import VIOLATED
 
 from .canvas import PRINT_STYLE, Drawn
-from .captions import ENGINE_NAMES, describe_conditions
-from .curves import group, measured_rows, medians, series_of
+from .captions import ENGINE_NAMES
+from .curves import group, measured_rows, series_of
 from .drawing import COSTS, Artist
 from .grid import Grid
 from .metric_figures import METRIC, THROUGHPUT_LATENCY, draw_metrics, draw_outcomes, metric_names, metric_of
-from .rows import PROBLEMS, SUCCESSES, Row
+from .rows import LOST, PROBLEMS, SUCCESSES, Row
 from .sample_figures import CDF, TIMELINE, draw_samples
 from .saved import RESULTS
 from .sketches import Sketches
@@ -50,7 +50,7 @@ def draw_figures(view: View, load: Callable[[Row], Sketches]) -> Iterator[Drawn]
         yield from draw_outcomes(view)
     else:
         values = "".join(f"With {axis.name} = {value}. " for axis in view.grid.axes for value in axis.values)
-        yield from Artist(view.rows, (values + describe_conditions(view.grid)).strip()).figures()
+        yield from Artist(view.rows, (values + view.conditions).strip()).figures()
 
 
 def write_report(
@@ -60,7 +60,7 @@ def write_report(
     files: list[Path] = []
     sections: list[str] = []
     measured = measured_rows(rows)
-    view = View(measured, planned) if measured else None
+    view = View(measured, planned, sum(row.verdict == LOST for row in rows)) if measured else None
     with matplotlib.rc_context(PRINT_STYLE), warnings.catch_warnings():
         # The page and the table show a name correctly even if the figures' font lacks one of its characters.
         warnings.filterwarnings("ignore", "Glyph .* missing from", UserWarning)
@@ -130,16 +130,20 @@ def _metrics_table(view: View) -> Iterator[str]:
     points = group(view.ended, lambda row: tuple(each.text_of(row) for each in dimensions))
     lines: list[Sequence[Cell] | str] = []
     for texts, runs in [*points.items()][:MAX_LISTED_POINTS]:
-        found = (medians(runs, lambda row: 0, partial(metric_of, name)) for name in names)
-        lines.append([", ".join(texts), str(len(runs)), *(_format(each[0].value) if each else "-" for each in found)])
+        lines.append([", ".join(texts), str(len(runs)), *(_format_median(name, runs) for name in names)])
     yield "<h2>Metrics</h2>"
     yield grid(["point", ">runs", *(f">{view.quantity(name).label}" for name in names)], lines)
     rest = f" {RESULTS} has the other points." if len(points) > MAX_LISTED_POINTS else ""
     yield f'<p class="footnote">Medians of the runs that ended without a violation.{rest}</p>'
 
 
-def _format(value: float) -> str:
-    return f"{value:,.0f}" if 1000 <= abs(value) < 1e15 else f"{value:.4g}"
+def _format_median(name: str, runs: Sequence[Row]) -> str:
+    """Format the median of a metric, with the number of runs that have a value if some have none."""
+    if not (values := [value for run in runs if (value := metric_of(name, run)) is not None]):
+        return "-"
+    middle = median(values)
+    text = f"{middle:,.0f}" if 1000 <= abs(middle) < 1e15 else f"{middle:.4g}"
+    return text if len(values) == len(runs) else f"{text} (of {format_count(len(values), 'run')})"
 
 
 def _series_table(rows: Sequence[Row], has_other_faults: bool) -> str:

@@ -15,10 +15,11 @@ from rayrdma.laboratory.results.plots import QUIET, RULE
 
 from .axes import format_tick, scale_measured
 from .canvas import DASHES, MAX_PANELS, PAGE_WIDTH_IN, SINGLE_WIDTH_IN, Drawn, Legend, Style, canvas, wrapped_panels
+from .captions import describe_missing
 from .columns import samples_of
 from .dimensions import Arrangement
 from .faults import Mark
-from .labels import THROUGHPUT, TIME, Quantity
+from .labels import THROUGHPUT, TIME
 from .rows import Row
 from .sketches import Band, Sketch, Sketches, pooled_cdf, timelines
 from .view import MAX_NAMES, View, file_name
@@ -52,7 +53,7 @@ def draw_samples(view: View, load: Callable[[Row], Sketches]) -> Iterator[Drawn]
         # A note whose value is always the same only counts events, and one at a single time has no course.
         varies = len({value for each in sketches for value in (each.values[0], each.values[-1])}) > 1
         if varies:
-            yield Drawn(file_name(CDF, name), f"{quantity.name}: CDF", _cdf(view, arrangement, panels, quantity))
+            yield Drawn(file_name(CDF, name), f"{quantity.name}: CDF", _cdf(view, arrangement, panels, name))
         if len({bin * each.width for each in sketches for bin in np.flatnonzero(each.counts)}) > 1:
             arrangement, panels = _arrange(view, name, load, MAX_TIMELINE_PANELS)
             figure = _timeline(view, arrangement, panels, name, varies)
@@ -86,13 +87,16 @@ def _legend(arrangement: Arrangement) -> Legend:
     ]
 
 
-def _cdf(view: View, arrangement: Arrangement, panels: _Panels, quantity: Quantity) -> Figure:
+def _cdf(view: View, arrangement: Arrangement, panels: _Panels, name: str) -> Figure:
     bands = [[(trace.style, pooled_cdf(trace.sketches)) for trace in traces] for _, traces in panels]
     ends = [end for own in bands for _, band in own for end in (band.x[0], band.x[-1])]
-    quantity = quantity.suited_to(ends)
+    quantity = view.quantity(name).suited_to(ends)
     has_bands = any((band.low != band.high).any() for own in bands for _, band in own)
     notes = "The values of all runs together." * view.has_spread, BANDS * has_bands
-    caption = view.caption(arrangement, *notes)
+    runs = sum(len(curve.rows) for _, curves in arrangement.panels for curve in curves)
+    missing = describe_missing(sum(len(trace.sketches) for _, traces in panels for trace in traces), runs)
+    unanswered = "Only answered requests." * (view.is_of_service and name == "latency")
+    caption = view.caption(arrangement, *notes, unanswered, missing)
     figure, grid = wrapped_panels(len(panels), _legend(arrangement), caption, quantity.label, "Cumulative share")
     for axes, (title, _), own in zip(grid, panels, bands, strict=True):
         axes.set_title(title)

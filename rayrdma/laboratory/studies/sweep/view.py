@@ -23,15 +23,20 @@ MAX_NAMES = 24
 class View:
     """The rows of a sweep that are neither invalid nor lost.
 
+    Args:
+        lost: the number of lost rows.
     Attributes:
+        conditions: what every caption says about the links, the faults and the lost runs.
         ended: the runs that came to their end without a violation. The numbers of any other cover only a part of a run.
         dimensions: what the runs differ in, apart from the protocol and the topology, which ``series`` has.
         is_of_service: whether any protocol is a `Service`, whose numbers have known units.
     """
 
-    def __init__(self, rows: Sequence[Row], grid: Grid) -> None:
+    def __init__(self, rows: Sequence[Row], grid: Grid, lost: int) -> None:
         self.rows = rows
         self.grid = grid
+        left_out = f"Lost runs, which are left out: {lost:,}." if lost else ""
+        self.conditions = join_sentences(describe_conditions(grid), left_out)
         self.ended = [row for row in rows if row.verdict in ENDED]
         self.is_of_service = any(protocol.is_service for protocol in grid.protocols.values())
         self.series = series_dimension(rows)
@@ -52,7 +57,7 @@ class View:
         left_out = ", ".join(f"{count} {verdict}{whose.format(name)}" for (verdict, name), count in others.items())
         return join_sentences(
             describe_method(self.rows, arrangement.subject, self._constants),
-            describe_conditions(self.grid),
+            self.conditions,
             *notes,
             f"Blocked runs: {blocked}." if blocked and not counts_all else "",
             f"Runs left out: {left_out}." if left_out and not counts_all else "",

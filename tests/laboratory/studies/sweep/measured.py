@@ -76,3 +76,15 @@ def few_values(observation):
 class Checked(Pinger):
     name = "checked"
     checks = (few_values,)
+
+
+def first_value(observation):
+    return observation.samples["value"].values[0] if observation.samples else None
+
+
+class Once(Pinger):
+    """Sends one ping, so that a lossy run may have neither a sample nor a metric."""
+
+    name = "once"
+    metrics = (first_value,)
+    pings = 1

@@ -3,6 +3,7 @@
 from pathlib import Path
 
 import matplotlib
+import pandas
 import pytest
 
 from rayrdma import KeyValueStore, Request, Service, Sweep
@@ -10,8 +11,8 @@ from rayrdma.laboratory.studies.sweep import page
 from rayrdma.laboratory.studies.sweep.canvas import PRINT_STYLE
 from rayrdma.laboratory.studies.sweep.page import draw_figures
 from tests.laboratory.results.pages import Page
-from tests.laboratory.studies.sweep.measured import Awkward, Checked, Fragile, Pinger
-from tests.laboratory.studies.sweep.test_figures import curves
+from tests.laboratory.studies.sweep.measured import Awkward, Checked, Fragile, Once, Pinger
+from tests.laboratory.studies.sweep.test_figures import curves, row
 
 
 class Single(Service):
@@ -76,6 +77,29 @@ def test_each_protocol_has_a_curve_and_the_caption_counts_the_runs_that_are_left
     assert curves(figure.axes[0]) == [[(1, 2), (2, 4), (3, 6)], [(1, 2), (3, 6)]]
     assert "Runs left out: 1 violated (checked)" in caption(figure)
     assert "model" not in caption(figure)
+
+
+def test_each_figure_and_the_page_count_the_runs_without_a_value(draw, tmp_path):
+    figures = draw(Once, vary={"k": [1, 2]}, links="loss=0.5", seeds=4)
+    missing = pandas.read_csv(tmp_path / "results.csv").first_value.isna().sum()
+    assert 0 < missing < 8
+    for name in "metric-first_value", "cdf-value":
+        assert f"{missing} of the 8 runs have no value, and are left out." in caption(figures[name])
+    assert f"2 (of {4 - missing // 2} run" in "".join(Page((tmp_path / "sweep.html").read_text()).text)
+
+
+@pytest.mark.parametrize("protocol", ["paxos", Pinger])
+def test_the_caption_counts_the_lost_runs(protocol, tmp_path, monkeypatch):
+    name, captions = getattr(protocol, "name", protocol), []
+    rows = [row("done", n, protocol=name, messages=n) for n in (2, 3)] + [row("lost", 3, seed=1, protocol=name)]
+
+    def keep(view, load):
+        captions.extend(caption(each.figure) for each in draw_figures(view, load))
+        return ()
+
+    monkeypatch.setattr(page, "draw_figures", keep)
+    page.write_report(tmp_path, rows, Sweep([protocol], processes=[2, 3])._grid, lambda row: {})
+    assert {"Lost runs, which are left out: 1." in each for each in captions} == {True}
 
 
 @pytest.mark.slow
