@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import math
+import sys
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from numbers import Real
@@ -21,7 +21,7 @@ _NO_TRACE = dict.fromkeys(("trace", "log"), "the run keeps no trace; read observ
 
 
 def measure(observation: Observation, has_trace: bool) -> Metrics:
-    """Return the metrics of a round by name. One that is NaN or infinite is None.
+    """Return the metrics of a round by name. One that is NaN, infinite or too large for a float is None.
 
     Args:
         has_trace: whether the run keeps its trace at any length. A metric must not work only in short runs.
@@ -39,7 +39,7 @@ def measure(observation: Observation, has_trace: bool) -> Metrics:
                 raise ProtocolError(f"{label} returned {result!r:.60}; return a number, or a dict of them by name")
             if name in measured or not name or name == "<lambda>":
                 raise ProtocolError(f"{label} needs a name of its own; define each metric with def, under a new name")
-            measured[name] = float(value) if value is not None and math.isfinite(value) else None
+            measured[name] = float(value) if value is not None and abs(value) <= sys.float_info.max else None
     return measured
 
 

@@ -76,7 +76,10 @@ class SampleBook(dict[str, Samples]):
         if isinstance(value, int | float) and isinstance(name, str):
             if (samples := self.get(name)) is None:
                 samples = self[name] = Samples()
-            samples.values.append(value)
+            try:
+                samples.values.append(value)
+            except OverflowError:  # a protocol may note any integer for its checks, such as a key of 2048 bits
+                samples.values.append(math.inf if value > 0 else -math.inf)
             samples.times.append(time)
             samples.processes.append(process)
 
