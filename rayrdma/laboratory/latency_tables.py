@@ -221,7 +221,7 @@ def _find_header(rows: Rows, first_with_numbers: int) -> int | None:
         names = {_key(_first_cell(row)) for row in rows[: 3 * MAX_TITLE_LINES]}
 
         def evidence(at: int) -> tuple[int, int, int]:
-            cells = [_key(cell) for cell in rows[at] if not _is_blank(cell)]
+            cells = [_key(cell) for cell in rows[at] if not _is_blank(cell) or _key(cell) in names]  # such as NA
             return len(names.intersection(cells[1:])), len(cells), at
 
         best = max(range(first_with_numbers), key=evidence)
@@ -269,7 +269,8 @@ def _without_header(rows: Rows, source: str) -> Table | None:
         if any(_is_blank(cell) for row in rows for cell in row) and not _has_diagonal(rows, must_be_zero=True):
             raise UsageError(f"{source} has cells without a latency, and no names; {_NAME_THE_SITES}")
         return Table.unnamed(rows, source)
-    if len(rows) == width:
+    # Each site usually has the same latency within itself, which gives away a matrix that lacks its last row.
+    if len(rows) == width or (2 <= len(rows) < width and len({row[at] for at, row in enumerate(rows)}) == 1):
         raise UsageError(
             f"{source} may be a matrix or a list of edges; {_NAME_THE_SITES}, or source,target,latency above"
         )

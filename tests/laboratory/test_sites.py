@@ -109,6 +109,10 @@ def test_a_unit_counts_wherever_it_is_stated_and_no_other_word_does(tmp_path: Pa
     assert read(tmp_path, text).between(0, 1) == pytest.approx(30 * factor)
 
 
+def test_a_site_may_be_called_na(tmp_path: Path) -> None:
+    assert read(tmp_path, ",NA,EU\nNA,0,40\nEU,40,0\n").names == ("NA", "EU")
+
+
 def test_the_row_is_the_sender(tmp_path: Path) -> None:
     assert read(tmp_path, ",a,b\nb,7,0.25\na,0.5,5\n").matrix == ((0.5, 5), (7, 0.25))
 
@@ -135,6 +139,7 @@ def test_the_row_is_the_sender(tmp_path: Path) -> None:
         ("Latency in US regions\n" + CLEAN, "says 'US', which leaves its unit unclear"),
         ("In seconds\n" + CLEAN.replace("site", "(ms)"), "says 'seconds' and 'ms', which leaves its unit unclear"),
         ("0,1,2,3\n1,0,4,5\n2,4,0,6\n", "is not square"),
+        ("0.5,30,35\n30,0.5,65\n", "may be a matrix or a list of edges"),
         ("1,30,35\n31,1,65\n36,66,1\n", "may be a matrix or a list of edges"),
         (",1,2,3,4,9\n,,5,6,7,8\n,,,8,9,7\n,,,,9,6\n,,,,,5\n,,,,,\n", "no names"),
         ("source,target\na,b\nb,c\n", "has no latencies"),
