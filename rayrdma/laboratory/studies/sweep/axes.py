@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 
 from matplotlib.axes import Axes
 from matplotlib.axis import Axis
+from matplotlib.figure import Figure
 from matplotlib.ticker import (
     EngFormatter,
     FixedLocator,
@@ -124,6 +125,19 @@ def scale_measured(axis: Axis, values: Iterable[float], log_ratio: float = MIN_L
         axis.set_major_locator(MaxNLocator(6, steps=[1, 2, 5, 10]))
     axis.set_major_formatter(FuncFormatter(lambda value, _: format_tick(value)))
     axis.set_minor_locator(NullLocator())
+
+
+def announce_log_scales(figure: Figure) -> None:
+    """Add the scale to the label of each logarithmic axis, because its ticks alone are easy to misread."""
+    for axes in figure.axes:
+        for axis, scale in (axes.xaxis, axes.get_xscale()), (axes.yaxis, axes.get_yscale()):
+            if label := axis.label.get_text():
+                axis.label.set_text(with_scale(label, scale, "\n" if axis is axes.yaxis and len(label) > 18 else " "))
+
+
+def with_scale(label: str, scale: str, separator: str = " ") -> str:
+    """Return a label that says so if its axis has a logarithmic scale."""
+    return label if scale == "linear" else f"{label},{separator}log scale"
 
 
 def format_tick(value: float) -> str:

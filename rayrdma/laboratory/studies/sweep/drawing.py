@@ -15,7 +15,7 @@ from matplotlib.transforms import Transform
 
 from rayrdma.laboratory.results.plots import QUIET
 
-from .axes import scale_crashes, scale_shares, scale_sizes, scale_values
+from .axes import scale_crashes, scale_shares, scale_sizes, scale_values, with_scale
 from .canvas import (
     COLOURS,
     DASHES,
@@ -159,7 +159,6 @@ class Artist:
         slices = self._slices(MAX_COST_ROWS)
         figure, area = canvas(PAGE_WIDTH_IN, 0.65 + 1.35 * len(slices), self._legend_entries(), self._caption(MEDIANS))
         grid = area.subplots(len(slices), len(COST_PANELS), sharex=True, squeeze=False)
-        area.supxlabel(self._x_label(), fontsize=8)
         # The two panels of all processes share their scale, and so do those of the busiest.
         values: list[list[float]] = [[], []]
         for line, (name, rows) in zip(grid, slices.items(), strict=True):
@@ -173,6 +172,10 @@ class Artist:
             axes.set_title(heading)
         for pair in range(2):
             scale_values(grid[0][2 * pair], values[pair], "B" if column == "message_bytes" else "")
+        area.supxlabel(with_scale(self._x_label(), grid[0][0].get_xscale()), fontsize=8)
+        if any(axes.get_yscale() != "linear" for axes in grid[0]):  # the two pairs may have different scales
+            for line in grid:
+                line[2].set_ylabel(title)
         return figure
 
     def _slices(self, limit: int) -> dict[str, list[Row]]:

@@ -16,6 +16,7 @@ from rayrdma.laboratory.results.plots import DARK_MODE_STYLE, embed, encode
 from rayrdma.laboratory.results.quantities import format_count
 from rayrdma.laboratory.results.result import VIOLATED
 
+from .axes import announce_log_scales
 from .canvas import PRINT_STYLE, Drawn
 from .captions import ENGINE_NAMES
 from .curves import group, measured_rows, series_of
@@ -43,6 +44,12 @@ PIXELS_PER_IN = 137
 
 def draw_figures(view: View, load: Callable[[Row], Sketches]) -> Iterator[Drawn]:
     """Yield each figure for which there is data, the user's own numbers first. Use this under `PRINT_STYLE`."""
+    for drawn in _draw_figures(view, load):
+        announce_log_scales(drawn.figure)
+        yield drawn
+
+
+def _draw_figures(view: View, load: Callable[[Row], Sketches]) -> Iterator[Drawn]:
     yield from draw_metrics(view)
     yield from draw_samples(view, load)
     has_axis = any(len(axis.values) > 1 for axis in view.grid.axes)

@@ -5,11 +5,13 @@ from pathlib import Path
 import matplotlib
 import pandas
 import pytest
+from matplotlib.text import Text
 
 from rayrdma import KeyValueStore, Request, Service, Sweep
 from rayrdma.laboratory.studies.sweep import page
 from rayrdma.laboratory.studies.sweep.canvas import PRINT_STYLE
 from rayrdma.laboratory.studies.sweep.page import draw_figures
+from rayrdma.laboratory.studies.sweep.view import View
 from tests.laboratory.results.pages import Page
 from tests.laboratory.studies.sweep.measured import Awkward, Checked, Fragile, Once, Pinger
 from tests.laboratory.studies.sweep.test_figures import curves, row
@@ -66,7 +68,7 @@ def test_a_metric_is_drawn_against_the_first_axis_and_runs_of_other_values_are_n
     assert curves(figure.axes[0]) == [[(1, 2), (3, 6)]] * 2
     assert (figure.axes[0].get_xlabel(), figure.axes[0].get_ylabel()) == ("k", "Doubled")
     assert curves(figures["messages"].axes[1])[0] == [(1, 10), (3, 10)]
-    assert figures["cdf-delay_ms"].axes[-1].get_xlabel() == "Delay (ms)"
+    assert figures["cdf-delay_ms"].axes[-1].get_xlabel() == "Delay (ms), log scale"
     assert all("The links' costs are a model" in caption(figure) for figure in figures.values())
 
 
@@ -130,6 +132,20 @@ def test_decisions_are_drawn_against_the_axis(draw):
     assert [*figures][:2] == ["decided", "time"]
     assert curves(figures["decided"].axes[0]) == [[(1, 1), (5, 1)]]
     assert figures["decided"].axes[0].get_xlabel() == "One-way latency (ms)"
+
+
+@pytest.mark.parametrize("protocol", ["paxos", Pinger])
+@pytest.mark.parametrize("largest", [3, 1000])
+def test_exactly_the_logarithmic_axes_say_so(protocol, largest):
+    name = getattr(protocol, "name", protocol)
+    rows = [row("done", n, protocol=name, delays=n, messages=n, max_messages=n) for n in (2, largest)]
+    view = View(rows, Sweep([protocol], processes=[2, largest])._grid, 0)
+    figures = {name: figure for name, _, figure in draw_figures(view, lambda row: {})}
+    is_log = largest == 1000
+    (time,) = figures["time"].axes
+    assert ("log scale" in time.get_xlabel(), "log scale" in time.get_ylabel()) == (is_log, is_log)
+    texts = [text.get_text() for text in figures["messages"].findobj(Text)]
+    assert sum("log scale" in text for text in {*texts}) == is_log * (3 if protocol == "paxos" else 2)
 
 
 def test_a_service_has_its_latency_against_its_throughput(draw):
