@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import math
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from itertools import pairwise
 from typing import NamedTuple
 
 from rayrdma.laboratory.checks.observation import Observation
@@ -41,11 +42,12 @@ def performance(observation: Observation) -> dict[str, float | None]:
             return None
         return round(max(_quantile(share, latencies, (), end), _quantile(share, ages, backlogs, end)), TIME_DIGITS)
 
+    outage = _longest_outage(answered, min([*waiting, *(each.since for each in backlogs), end]), end)
     return {
         "throughput": 1000 * len(answered) / end if end else None,
         "latency_p50": percentile(0.5),
         "latency_p99": percentile(0.99),
-        "longest_outage": _longest_outage(answered, min([*waiting, *(each.since for each in backlogs), end]), end),
+        "longest_outage": max([outage, *_outages_before_crashes(calls, answered, observation)]),
         "unanswered": len(calls) - len(answered) + round(sum(backlog.requests for backlog in backlogs)),
         "resent": len(observation.samples.get(RESENT_NAME, ())),
     }
@@ -100,3 +102,18 @@ def _longest_outage(answered: Sequence[tuple[float, float]], waiting_since: floa
         longest = max(longest, until - max(time, waiting_since))
         until, waiting_since = time, min(waiting_since, due)
     return round(max(longest, until - waiting_since), TIME_DIGITS)
+
+
+def _outages_before_crashes(
+    calls: Sequence[Call], answered: Sequence[tuple[float, float]], observation: Observation
+) -> Iterator[float]:
+    """Yield the outages that clients saw before they crashed. Their last retries show how long they waited at least."""
+    if not observation.crashed or (resent := observation.samples.get(RESENT_NAME)) is None:
+        return
+    last_retries = dict(zip(resent.processes, resent.times, strict=True))
+    earliest = {call.client: call.due for call in reversed(calls) if call.answered is None}
+    replies = [time for time, _ in answered]
+    for client in observation.crashed & earliest.keys() & last_retries.keys():
+        since, until = earliest[client], last_retries[client]
+        times = since, *replies[bisect_right(replies, since) : bisect_right(replies, until)], until
+        yield round(max(later - earlier for earlier, later in pairwise(times)), TIME_DIGITS)

@@ -86,6 +86,11 @@ def test_a_service_that_is_busy_or_idle_at_the_end_has_not_stalled(load: str) ->
     assert run(f"{SINGLE},{load}", duration=3000).reason == "the round lasted its 3000 ms"
 
 
+def test_an_outage_counts_until_the_last_retry_of_clients_that_crash() -> None:
+    faults = [Crash(process=0, at=100), Crash(process=1, at=950), Crash(process=2, at=950)]
+    assert run(SINGLE, faults=faults, duration=2000).metrics["longest_outage"] == 800
+
+
 def test_clients_retry_under_loss_and_each_request_takes_effect_once() -> None:
     result = run(f"{SINGLE},requests=100,retry=5", links=Links(loss=0.3))
     assert (result.verdict, len(result.samples["latency"])) == ("done", 200)
