@@ -168,7 +168,9 @@ def _series_table(rows: Sequence[Row], has_other_faults: bool) -> str:
         undecided = [run.crashed or 0 for run in runs if run.verdict not in SUCCESSES]
         tolerated = next((run.tolerated for run in runs if run.tolerated is not None), None)
         fewest = min(undecided, default=None)
-        is_within_bound = fewest is not None and tolerated is not None and fewest <= tolerated and not has_other_faults
+        # A bound promises no decision despite lost messages, or within a duration.
+        is_excused = has_other_faults or any("loss=" in run.links or run.duration for run in runs)
+        is_within_bound = fewest is not None and tolerated is not None and fewest <= tolerated and not is_excused
         numbers = n, len(runs), len(runs) - len(undecided), tolerated, fewest
         *cells, last = ("-" if number is None else f"{number:,}" for number in numbers)
         lines.append([protocol, topology, *cells, (last, not is_within_bound)])

@@ -11,7 +11,7 @@ from rayrdma import Sweep
 from rayrdma.laboratory.studies.sweep.canvas import PRINT_STYLE
 from rayrdma.laboratory.studies.sweep.curves import deciding_shares, measured_rows, wilson_interval
 from rayrdma.laboratory.studies.sweep.drawing import Artist
-from rayrdma.laboratory.studies.sweep.page import write_report
+from rayrdma.laboratory.studies.sweep.page import _series_table, write_report
 from rayrdma.laboratory.studies.sweep.pools import Countdown
 from rayrdma.laboratory.studies.sweep.rows import Row
 from tests.laboratory.results.pages import Page
@@ -115,6 +115,14 @@ def test_the_files_are_whole_and_the_page_needs_nothing_else(series, tmp_path):
             assert b"/Type3" not in file.read_bytes()
     found = Page(Path(page).read_text())
     assert (found.tags["svg"], "b" in found.tags) == (3, False)
+
+
+@pytest.mark.parametrize("excuse", [{"links": "latency=1,loss=0.5"}, {"duration": 1.0}])
+def test_neither_lost_messages_nor_a_duration_mark_a_bound_as_broken(excuse):
+    def table(**more):
+        return _series_table([row("blocked", tolerated=4, **more)], has_other_faults=False)
+
+    assert table(**excuse) == _series_table([row("blocked", tolerated=4)], has_other_faults=True) != table()
 
 
 def test_progress_has_the_time_left(monkeypatch):
