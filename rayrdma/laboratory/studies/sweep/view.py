@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import math
 import re
 from collections import Counter
 from collections.abc import Sequence
@@ -10,6 +11,7 @@ from collections.abc import Sequence
 from rayrdma.laboratory.results.result import BLOCKED
 
 from .captions import describe_conditions, describe_method, join_sentences
+from .curves import crashed_share
 from .dimensions import CRASHES, Arrangement, list_dimensions, series_dimension
 from .grid import Grid
 from .labels import Quantity, quantity_named
@@ -44,6 +46,7 @@ class View:
         self.dimensions = [each for each in dimensions if len(each.positions) > 1]
         fixed = (each for each in dimensions if len(each.positions) == 1 and (each.name != CRASHES or rows[0].fraction))
         self._constants = ", ".join(each.text_of(rows[0]) for each in fixed)
+        self._has_rounded_crashes = any(not math.isclose(crashed_share(row), row.fraction) for row in rows)
 
     def quantity(self, name: str) -> Quantity:
         """Return the quantity of a metric or a sample."""
@@ -58,6 +61,7 @@ class View:
         return join_sentences(
             describe_method(self.rows, arrangement.subject, self._constants),
             self.conditions,
+            "Crashes are rounded to whole processes." if self._has_rounded_crashes else "",
             *notes,
             f"Blocked runs: {blocked}." if blocked and not counts_all else "",
             f"Runs left out: {left_out}." if left_out and not counts_all else "",

@@ -148,6 +148,14 @@ def test_exactly_the_logarithmic_axes_say_so(protocol, largest):
     assert sum("log scale" in text for text in {*texts}) == is_log * (3 if protocol == "paxos" else 2)
 
 
+@pytest.mark.parametrize(("fraction", "is_rounded"), [(0.25, False), (0.2, True)])
+def test_the_caption_says_if_another_share_has_crashed_than_the_axis_shows(fraction, is_rounded):
+    rows = [row("done", 4, protocol="pinger", messages=1), row("done", 4, 1, protocol="pinger", fraction=fraction)]
+    view = View(rows, Sweep([Pinger], processes=[4], fractions=[0, fraction])._grid, 0)
+    (drawn,) = draw_figures(view, lambda row: {})
+    assert ("Crashes are rounded" in caption(drawn.figure)) == is_rounded
+
+
 def test_a_service_has_its_latency_against_its_throughput(draw):
     figure = draw(Single, processes=[1], vary={"clients": [1, 4]}, links="latency=250us", duration=50.1)
     median, tail = figure["throughput-latency"].axes
