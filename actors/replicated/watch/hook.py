@@ -7,6 +7,7 @@ the variables that each function of the user names. Those variables are compared
 
 from __future__ import annotations
 
+import gc
 import re
 from collections import Counter
 from collections.abc import Callable
@@ -19,7 +20,7 @@ from math import inf
 from sys import _getframe, modules
 from types import CodeType, FrameType, FunctionType, MethodType, ModuleType
 from typing import Any, TypeVar
-from weakref import WeakSet, ref
+from weakref import WeakSet, finalize, ref
 
 from rayrdma.actors.replicated.code.library_options import OPTION_SETTERS
 from rayrdma.actors.replicated.code.packages import package_of
@@ -289,6 +290,7 @@ class ProfileHook(Hook):
         handler = self._handler_for(code, frame.f_globals)
         if self._is_users(frame):
             verdicts.leftovers.add_classes(frame)
+            verdicts.leftovers.garbage.add_generator(frame)
         if code in verdicts.caches:
             handler = partial(self._on_cache_miss, handler)
         if handler is None:
@@ -313,6 +315,8 @@ class ProfileHook(Hook):
             return lambda _: self._record().add_options(package)
         if code is cached_property.__get__.__code__:
             return lambda frame: self._await_attributes(frame.f_locals["self"].attrname, 0, frame)
+        if code is finalize.__init__.__code__:
+            return self._on_finalize
         if module == "queue":
             return self._on_queue
         if not known.has_function(module, code.co_qualname):
@@ -335,6 +339,10 @@ class ProfileHook(Hook):
             caller = caller.f_back  # a library's decorator, as on the methods of scikit-learn
         if self._is_users(caller):
             self._changes.expect_change_of(frame.f_locals.get("self"))
+
+    def _on_finalize(self, frame: FrameType) -> None:
+        if self._is_users(frame.f_back or frame):
+            self._verdicts.leftovers.garbage.add(finalize)
 
     def _is_users(self, frame: FrameType) -> bool:
         return self._verdicts.known.origin(frame.f_globals.get("__name__")) is Origin.USER
@@ -602,13 +610,25 @@ class ProfileHook(Hook):
                 self._flag("reaches the recursion limit, which a replay would reach at another depth")
             return change
         while self._leftovers:
-            change = self._leftovers.popitem()[0].end()
+            leftovers = self._leftovers.popitem()[0]
+            if leftovers.garbage.kinds and leftovers.garbage.end():
+                self._collect_garbage(leftovers)
+            change = leftovers.end()
             self._change = self._change or change
         self._may_store = False
         if self._changes is None and not self._change:
             return ""
         self._frames.clear()
         return self._undo()
+
+    def _collect_garbage(self, leftovers: Leftovers) -> None:
+        """Run the finalizers that the command may have left in reference cycles, under the hook."""
+        garbage = leftovers.garbage
+        if not self._execution.is_replay and (pending := garbage.count_pending()):
+            self.run(leftovers.cls, gc.collect, (), {})
+            garbage.end()
+            if garbage.count_pending() < pending:  # even a pure one may change the state, and a replay runs it later
+                self._flag("leaves a finalizer to the garbage collector")
 
     def _undo(self) -> str:
         changes, earlier = self._changes, self._change

@@ -13,6 +13,7 @@ from types import FrameType, ModuleType
 from typing import Any
 from weakref import finalize, ref
 
+from rayrdma.actors.replicated.watch.garbage import Garbage
 from rayrdma.model.source_location import is_library_file
 from rayrdma.replication.serde.conversion import refers_to
 from rayrdma.replication.serde.finalizers import DISARMED_CLASSES, is_users_finalizer
@@ -53,7 +54,7 @@ class Leftovers:
     """The signs in the commands of one class of actors."""
 
     def __init__(self, cls: type) -> None:
-        self._cls = cls
+        self.cls, self.garbage = cls, Garbage()
         self._instances: dict[int, Any] = {}  # the actors that the command has called
         self._newest = -1
         self._definitions: list[ref[Any]] = []
@@ -63,6 +64,8 @@ class Leftovers:
 
     def begin(self) -> None:
         """Record that a function of the running actor is about to be called."""
+        if self.garbage.kinds:
+            self.garbage.begin()
         if not self._instances:
             self._newest = newest_finalizer()
             if self._references:  # the command's arguments exist already, so the earlier count may be the right one
@@ -86,8 +89,10 @@ class Leftovers:
         if frame.f_code.co_name == "__init__":
             known.append(type(frame.f_locals.get("self")))
         classes = (each for each in known if issubclass(type(each), type) and each not in self._references)
-        new = [each for each in classes if has_own_finalizer(each) and each not in (self._cls, *DISARMED_CLASSES)]
+        new = [each for each in classes if has_own_finalizer(each) and each not in (self.cls, *DISARMED_CLASSES)]
         self._references |= dict.fromkeys(new, 0)  # the command may have created an instance already
+        for each in new:
+            self.garbage.add(each)
         # This reports what the state holds already, as a stored one may, so that the command is not blamed for it.
         for instance in self._instances.values() if new else ():
             with suppress(Exception):

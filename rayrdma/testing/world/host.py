@@ -78,6 +78,7 @@ class Host:
         linker.replace(atexit, "unregister", lambda function: None)
         linker.replace(gc, "callbacks", [])
         linker.allow(gc, "disable", "enable", "isenabled", "get_referents", "is_tracked")
+        linker.allow(gc, "collect", "get_referrers")  # only after a method that may have left a finalizer in a cycle
         linker.substitute(fork_call, lambda function, timeout_s: _ForkedCall(kernel, function))
         linker.substitute(fork_paused_call, lambda function, timeout_s: None)  # its function changes the state
         linker.substitute(release_free_heap, lambda: None)

@@ -1,0 +1,75 @@
+"""Notices that a call may have left a finalizer to the garbage collector (rules E7 and E8 in `executor`).
+
+That is an object with ``__del__`` or a ``weakref.finalize``, or a suspended generator with a ``finally`` block, in a
+reference cycle. A method forms such a cycle with all its variables if it keeps a caught exception in one. Each replica
+would run the finalizer, at some later time and unwatched.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+from dis import opmap
+from inspect import CO_GENERATOR
+from sys import getrefcount
+from types import CodeType, FrameType, GeneratorType
+from weakref import WeakKeyDictionary
+
+from rayrdma.replication.coroutines.event_loop.tasks import Task
+
+
+class Garbage:
+    """Counts the objects with a finalizer that each call of one class of actors has created and not freed.
+
+    Each such object refers to its class or code, so the count is cheap. It is only a sign, because other things do too.
+
+    Attributes:
+        kinds: the classes and the generators' code.
+    """
+
+    def __init__(self) -> None:
+        self.kinds: list[type | CodeType] = []
+        self._references = 0
+        self._owners: list[Task | Garbage] = []  # what has run in the command; this object stands for all but tasks
+        self._balances: WeakKeyDictionary[Task | Garbage, int] = WeakKeyDictionary()
+
+    def add(self, kind: type | CodeType) -> None:
+        """Start to count. All references that exist already go to the running call, which may have created one."""
+        if all(each is not kind for each in self.kinds):  # the code of a class that is loaded again is equal
+            self.begin()
+            self.kinds.append(kind)
+
+    def add_generator(self, frame: FrameType) -> None:
+        """Count the generators of a function that starts, if they may have to clean up."""
+        code, caller = frame.f_code, frame.f_back or frame
+        has_handler = code.co_flags & CO_GENERATOR and opmap["PUSH_EXC_INFO"] in code.co_code[::2]
+        if has_handler and caller.f_globals.get("__name__") != "contextlib":  # ``with`` always finishes its generator
+            self.add(code)
+
+    def begin(self) -> None:
+        """Record that a method, a callback or a step of a task is about to run."""
+        self._settle()
+        loop = asyncio._get_running_loop()
+        task = None if loop is None else asyncio.current_task(loop)
+        self._owners.append(task if isinstance(task, Task) else self)
+
+    def _settle(self) -> None:
+        before, self._references = self._references, sum(map(getrefcount, self.kinds))
+        if self._owners and self._references != before:
+            owner = self._owners[-1]
+            self._balances[owner] = self._balances.get(owner, 0) + self._references - before
+
+    def end(self) -> bool:
+        """End a command. Return whether a call has ended in it, and has left more references than it found."""
+        self._settle()
+        owners, self._owners = self._owners, []
+        balances = [self._balances.pop(each, 0) for each in owners if isinstance(each, Garbage) or each.done()]
+        return max(balances, default=0) > 0
+
+    def count_pending(self) -> int:
+        """Return how many of the objects have yet to be finalized. This visits the whole heap."""
+        kinds = set(map(id, self.kinds))
+        return sum(
+            each.gi_suspended and id(each.gi_code) in kinds if type(each) is GeneratorType else id(type(each)) in kinds
+            for each in gc.get_referrers(*self.kinds)
+        )
