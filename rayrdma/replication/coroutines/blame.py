@@ -15,6 +15,7 @@ from rayrdma.replication.coroutines.event_loop.tasks import Task, state_of
 from rayrdma.replication.coroutines.muting import CALLBACKS, with_kept_cleanup
 from rayrdma.replication.coroutines.protocol import Tick
 from rayrdma.replication.coroutines.scheduler import Scheduler
+from rayrdma.replication.state_machine.execution import Execution
 
 
 class Verdict(NamedTuple):
@@ -43,18 +44,23 @@ class StepMarker:
         is_tick: whether to look for a change outside the instance after each step.
     Attributes:
         stepped: the numbers of the tasks that have taken a step, and are older than the command.
+        acted: the numbers of the tasks that answer for the steps with an outside effect, in order.
         culprit: the number of the task that answers for such a change, `CALLBACKS`, or None if there is no change.
     """
 
-    def __init__(self, scheduler: Scheduler, mark: Callable[[int, bool, str], None], is_tick: bool) -> None:
-        self._scheduler = scheduler
+    def __init__(
+        self, scheduler: Scheduler, execution: Execution, mark: Callable[[int, bool, str], None], is_tick: bool
+    ) -> None:
+        self._scheduler, self._execution = scheduler, execution
         self._is_tick = is_tick
         self._mark = mark
         self._first_new = scheduler.loop.next_number
         self._creators: dict[int, int] = {}  # who answers for each task that this command has created
         self._blamed = 0
         self.stepped: list[int] = []
+        self.acted: list[int] = []
         self.culprit: int | None = None
+        self._earlier_effect = ""
 
     def before_step(self, task: Task) -> None:
         """Mark the task that answers for a step."""
@@ -70,10 +76,16 @@ class StepMarker:
         workflow = _workflow_of(scheduler, task if is_known else scheduler.loop.tasks.get(self._blamed, task))
         aborted = scheduler.table.aborted
         self._mark(self._blamed, self._blamed in aborted or workflow.number in aborted, scheduler.id_of(workflow))
+        if self._is_tick:  # only the first effect is recorded, so this lets the step record its own
+            self._earlier_effect, self._execution.effect = self._execution.effect, ""
 
     def after_step(self, children: list[int]) -> None:
-        """Clear the mark, and record who answers for the tasks that the step has created."""
+        """Clear the mark, and record who answers for the step's effects and for the tasks that it has created."""
         self._mark(0, False, "")
+        if self._is_tick:
+            if self._execution.effect and self._blamed:
+                self.acted.append(self._blamed)
+            self._execution.effect = self._earlier_effect or self._execution.effect
         if children:
             self._creators |= dict.fromkeys(children, self._blamed)
 

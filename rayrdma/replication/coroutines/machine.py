@@ -19,7 +19,8 @@ Rules:
         frames over (see `upgrade`).
     W7  Accepted work ends only by its own fault. A limit refuses new calls, and only delays timers and answers,
         unless that would repeat I/O outside a step. A task that crashes two leaders (see `blame`), or whose own tick
-        breaks a rule (see `triage`), is cancelled alone. Its cleanup repeats none of that (see `muting`).
+        breaks a rule (see `triage`), is cancelled alone. Its cleanup repeats none of that (see `muting`). Any
+        other task that has done I/O outside a step in that tick is cancelled too, because it would repeat that.
 """
 
 from __future__ import annotations

@@ -263,6 +263,16 @@ class Planner:
             self._triage.delay(tick.abort, refusal, time_ns)
             self._checked_ns = time_ns + RETRY_DELAY_NS
             self._errors.append(f"a cancellation was rolled back, because {refusal.reason}")
+        if refusal.acting:
+            self._end_acting_tasks(refusal, ended | muted)
+
+    def _end_acting_tasks(self, refusal: Refusal, ended: set[int]) -> None:
+        """Cancel the other tasks that have done I/O in a refused tick, because they would repeat it."""
+        ended = ended | {each.task for each in self._verdicts}
+        reason = f"it has done I/O outside a step, which another task's failure would repeat: {refusal.reason}"
+        # The last verdict runs first, so no cancellation wakes a task that has followed it in the tick.
+        acted = dict.fromkeys(refusal.acted)
+        self._verdicts += [Verdict(each, reason, muted=frozenset(acted)) for each in acted if each not in ended]
 
     def _pause(self, reason: str, time_ns: int) -> None:
         self._paused_until_ns = time_ns + RETRY_DELAY_NS

@@ -95,7 +95,7 @@ class Scheduler:
         self.with_effect: list[Task] = []
         self.muted: set[int] = set()
         self._tick_reason = ""
-        self._outgoing_before_step = 0
+        self._outgoing_before_step, self._had_effect = 0, False
         self._deferred_by_input: dict[str, list[int]] = {}  # the tickets of the results that lack each answer
         for ticket, (_, inputs) in table.deferred.items():
             self._index_deferred(ticket, [name for name, answer in inputs.items() if not answer])
@@ -484,8 +484,8 @@ class Scheduler:
             self.muted.update(() if task is None else task.children)  # such as the cleanup of an async generator
 
     def before_step(self) -> None:
-        """Record how many messages the command has sent before a task's step."""
-        self._outgoing_before_step = len(self._machine.outgoing)
+        """Record how many messages the command has sent before a task's step, and whether it has had an effect."""
+        self._outgoing_before_step, self._had_effect = len(self._machine.outgoing), bool(self._machine.execution.effect)
 
     def after_step(self, task: Task) -> None:
         """Record the tasks that a step has created, and whether it has acted (rule D6)."""
@@ -495,7 +495,7 @@ class Scheduler:
         execution = self._machine.execution
         # Only a command's first effect is recorded, so each later step may have had one too. Replays need not know of
         # effects, because the leader logs the state after such a command.
-        may_have_effect = execution.effect and not execution.is_replay
+        may_have_effect = (self._had_effect or execution.effect) and not execution.is_replay
         sent = self._machine.outgoing[self._outgoing_before_step :]
         if may_have_effect or (sent and any(isinstance(each, Timer) for each in sent)):
             restarts.mark_acted(task.number)

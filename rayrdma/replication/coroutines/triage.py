@@ -37,9 +37,8 @@ class Refusal(NamedTuple):
         duration_ns: how long the tick and its rollback have taken.
         is_fault: whether the code that ran is at fault, so that waiting would not help.
         growth_bytes: how much the tick would have added, if it was refused at the size limit.
-        acting: the numbers of the tasks that have done I/O in it, or `READY`.
-        stepped: the numbers of all tasks that have run in it.
-        culprit: see `StepMarker`.
+        acting: the numbers of the tasks whose timers have led to I/O in it, or `READY`.
+        stepped, acted, culprit: see `StepMarker`.
     """
 
     reason: str
@@ -48,6 +47,7 @@ class Refusal(NamedTuple):
     growth_bytes: float = math.inf
     acting: tuple[int, ...] = ()
     stepped: frozenset[int] = frozenset()
+    acted: tuple[int, ...] = ()
     culprit: int | None = None
 
     def at_fault(self, suspects: Iterable[int]) -> frozenset[int]:

@@ -65,8 +65,7 @@ class CoroutineExecutor(StandAloneExecutor):
         self._finished: tuple[object, int] = None, 0  # the scheduler and its counter at the last call of `touched`
         self._ticks = 0
         self._acting: tuple[int, ...] = ()  # the latest tick's `Scheduler.with_effect`, which a rollback discards
-        self._stepped: list[int] = []  # likewise its `StepMarker.stepped`
-        self._culprit: int | None = None  # and its `StepMarker.culprit`
+        self._steps: tuple[list[int], list[int], int | None] = [], [], None  # likewise what its `StepMarker` has found
         self._muted: frozenset[int] = frozenset()  # the tasks to mute in the tick that is about to run
         self._awaits_verdicts = False  # whether this term has yet to end the tasks that have stopped earlier leaders
         self._size_before = self._growth_bytes = 0  # of the latest command that was checked
@@ -159,7 +158,7 @@ class CoroutineExecutor(StandAloneExecutor):
         if request.session != OWN_SESSION or self.expired:
             return super()._apply_without_session(request, moment)
         if self._outcomes is not None and self.planner is not None:
-            self._muted, self._stepped, self._culprit = self.planner.muted, [], None
+            self._muted, self._steps = self.planner.muted, ([], [], None)
         try:
             result = self.execute(request.method, request.arguments, moment)
         finally:
@@ -171,7 +170,8 @@ class CoroutineExecutor(StandAloneExecutor):
             else:
                 time_ns = max(moment.time_ns, moment.clock_ns)
                 refusal = self._refusal_of(replacement.error, moment)
-                refusal = refusal._replace(stepped=frozenset(self._stepped), culprit=self._culprit)
+                stepped, acted, culprit = self._steps
+                refusal = refusal._replace(stepped=frozenset(stepped), acted=tuple(acted), culprit=culprit)
                 self.planner.on_refusal(tick, refusal, time_ns)
         return result
 
@@ -281,7 +281,7 @@ class CoroutineExecutor(StandAloneExecutor):
             return StandAloneExecutor.run(self, command)
         before = scheduler.table.named.size
         loop = scheduler.loop
-        marker = loop.watcher = StepMarker(scheduler, self._markers.set_task, command[0] == TICK)
+        marker = loop.watcher = StepMarker(scheduler, self._execution, self._markers.set_task, command[0] == TICK)
         if self._muted:
             scheduler.muted.update(self._muted)
         try:
@@ -289,7 +289,7 @@ class CoroutineExecutor(StandAloneExecutor):
         finally:
             loop.watcher = None
             scheduler.muted.clear()
-        self._stepped, self._culprit = marker.stepped, marker.culprit
+        self._steps = marker.stepped, marker.acted, marker.culprit
         self._acting = tuple(task.number for task in scheduler.with_effect)
         self.size += max(0, scheduler.table.named.size - before)  # no sample predicts which command ends a workflow
         return result

@@ -6,6 +6,7 @@ import io
 import os
 import tempfile
 import traceback
+import weakref
 from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from unittest.mock import patch
@@ -14,6 +15,7 @@ import pytest
 import ray
 
 import rayrdma
+from rayrdma.replication.coroutines.event_loop.tasks import Discarded
 from rayrdma.testing import SimulatedCluster
 
 pytestmark = [pytest.mark.world, pytest.mark.versions]
@@ -149,6 +151,9 @@ class Jobs:
             self.spoilt = Socket()
             finish(file, changes=False)
 
+    async def spoiling_at_once(self, file):
+        self.spoilt = Socket()
+
     async def innocent(self, file):
         async with self.lock:
             finish(file, changes=False)
@@ -205,6 +210,47 @@ class Jobs:
         except ValueError as error:
             last = error
         raise last
+
+    def retry(self, file, changes):
+        lines = rows(file, changes)
+        next(lines)
+        try:
+            raise ValueError("bad row")
+        except ValueError as error:
+            _last = error  # its traceback refers to this frame
+
+    def retry_with_object(self, file, changes):
+        _report = Report(file, changes)
+        try:
+            raise ValueError("bad row")
+        except ValueError as error:
+            _last = error
+
+    def retry_with_finalize(self, file, changes):
+        weakref.finalize(_socket := Socket(), finish, file, changes)
+        try:
+            raise ValueError("bad row")
+        except ValueError as error:
+            _last = error
+
+    async def retry_async(self, file, changes):
+        lines = rows(file, changes)
+        next(lines)
+        await asyncio.sleep(1)
+        try:
+            raise ValueError("bad row")
+        except ValueError as error:
+            _last = error
+
+    async def scan(self, seconds):
+        for _ in rows(0, False):
+            await asyncio.sleep(seconds)
+        return "done"
+
+    async def sending(self, file):
+        await asyncio.sleep(5)
+        finish(file, changes=False)
+        return "done"
 
     async def fail_async(self, file, changes):
         self.fail(file, changes)
@@ -274,6 +320,47 @@ def test_a_finalizer_of_a_failed_call_is_watched(method):
         assert ([*map(type, errors)], os.fstat(file).st_size) == ([ValueError] * 3, 3)
         assert "in fail" in errors[0].__notes__[0]
         assert actor.counts() == (0, False, 0)
+
+
+@pytest.mark.parametrize("method", ["retry", "retry_with_object", "retry_with_finalize", "retry_async"])
+def test_a_finalizer_in_a_reference_cycle_is_watched(method):
+    # Python reports it when the guard of a discarded copy stops a generator's cleanup.
+    with patch("sys.unraisablehook", (ignored := []).append), jobs() as (cluster, actor, file):
+        for _ in range(3):
+            getattr(actor, method)(file, False)
+        refusal = outcome(getattr(actor, method), 0, True)
+        cluster.kill_leader(actor)
+        assert actor.counts() == (0, False, 0)
+        gc.collect()
+        assert os.fstat(file).st_size == 3
+        assert "changes the global finished" in str(refusal)
+        assert all(each.exc_type is Discarded for each in ignored)
+
+
+def test_a_generator_that_another_call_holds_is_no_garbage(caplog):
+    with jobs() as (_, actor, _):
+        assert ray.get([actor.scan.remote(seconds) for seconds in (1, 2, 100)], timeout=200) == ["done"] * 3
+        assert "garbage" not in caplog.text
+
+
+def test_a_call_whose_io_is_rolled_back_for_another_is_cancelled_and_repeats_nothing():
+    with jobs() as (cluster, actor, file):
+        calls = [actor.hold.remote(method, file) for method in ("sending", "transfer")]
+        guilty = actor.hold.remote("hasty", 0)
+        for error in (outcome(ray.get, each, timeout=60) for each in calls):
+            assert isinstance(error, rayrdma.CallCancelled)
+            assert "I/O" in str(error)
+        assert isinstance(outcome(ray.get, guilty, timeout=60), rayrdma.CallCancelled)
+        cluster.kill_leader(actor)
+        assert (actor.counts(), os.fstat(file).st_size) == ((0, False, 0), 2)
+
+
+def test_no_io_is_repeated_if_the_call_at_fault_is_unknown():
+    with jobs() as (_, actor, file):
+        calls = [actor.hold.remote(method, file) for method in ("sending", "transfer", "spoiling_at_once")]
+        assert isinstance(outcome(ray.get, calls[1], timeout=25), rayrdma.CallCancelled)
+        outcome(ray.get, calls[0], timeout=25)
+        assert os.fstat(file).st_size == 2
 
 
 @pytest.mark.parametrize("has_io", [True, False])
