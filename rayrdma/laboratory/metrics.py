@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import sys
+import math
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from numbers import Real
 from statistics import fmean
-from typing import Any
+from typing import Any, SupportsFloat
 
 from rayrdma.model.errors import ProtocolError
 from rayrdma.model.tasks import describe_protocol_error
@@ -39,8 +39,15 @@ def measure(observation: Observation, has_trace: bool) -> Metrics:
                 raise ProtocolError(f"{label} returned {result!r:.60}; return a number, or a dict of them by name")
             if name in measured or not name or name == "<lambda>":
                 raise ProtocolError(f"{label} needs a name of its own; define each metric with def, under a new name")
-            measured[name] = float(value) if value is not None and abs(value) <= sys.float_info.max else None
+            measured[name] = None if value is None else _as_finite(value)
     return measured
+
+
+def _as_finite(value: SupportsFloat) -> float | None:
+    try:
+        return float(value) if math.isfinite(value) else None
+    except OverflowError:
+        return None
 
 
 def _call(metric: Callable[[Observation], Any], observation: Observation, label: str) -> Any:
