@@ -11,9 +11,8 @@ from rayrdma.model.tasks import Event, Nursery
 
 from .load import Load
 from .messages import Operation, Redirect, Reply, Request
-from .records import RESENT_NAME, TIME_DIGITS, make_value, note_reply, note_start, value_id
+from .records import LATENCY, RESENT_NAME, TIME_DIGITS, make_value, note_reply, note_start, value_id
 
-LATENCY = "latency"
 REDIRECT_PAUSE_SHARE = 0.1
 """The share of the retry timeout for which a client pauses while the servers do not agree on a leader."""
 

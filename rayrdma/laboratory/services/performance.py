@@ -8,9 +8,9 @@ from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
-from rayrdma.laboratory.checks.observation import Observation
+from rayrdma.laboratory.checks.observation import CannotCheck, Observation
 
-from .records import RESENT_NAME, TIME_DIGITS, Call, read_calls
+from .records import LATENCY, RESENT_NAME, TIME_DIGITS, Call, read_calls
 
 MIN_BACKLOG = 20
 """A client has a backlog if this many arrivals were expected after its last one. Chance explains that once in e^20."""
@@ -26,6 +26,9 @@ class _Backlog(NamedTuple):
 
 def performance(observation: Observation) -> dict[str, float | None]:
     """Return the throughput in requests per second, the times in milliseconds, and counts of requests."""
+    noted = observation.samples.get(LATENCY)
+    if noted and (first := min(noted.processes)) < observation.n - observation.protocol.clients:
+        raise CannotCheck(f"p{first} notes {LATENCY!r}, which is the clients' sample; give that note another name")
     calls = read_calls(observation)
     answered = sorted((call.answered, call.due) for call in calls if call.answered is not None)
     is_whole = observation.has_run_its_duration or observation.ended  # or else a limit has cut the round short

@@ -21,6 +21,7 @@ from rayrdma.model.process import Process
 
 from .messages import Operation, Request
 
+LATENCY = "latency"
 SAMPLE_NAME = "_requests"
 RESENT_NAME = "_resent"
 """A separate sample for each time that a request is sent again."""

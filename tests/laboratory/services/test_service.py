@@ -260,3 +260,13 @@ def test_the_store_applies_a_request_once_also_after_a_snapshot() -> None:
     assert store.apply(second) == "b"
     store.apply(Request(3, 1, 2, "write", 0, "b"))
     assert store.values == {0: "c"}
+
+
+def test_a_server_cannot_add_to_the_latencies_of_the_clients() -> None:
+    class Timing(Single):
+        async def serve(self) -> None:
+            self.process.note("latency", 1000)
+            await super().serve()
+
+    with pytest.raises(ProtocolError, match=r"p0 notes 'latency', which is the clients' sample"):
+        run(Timing)
