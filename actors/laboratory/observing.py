@@ -120,6 +120,7 @@ def observe(scenario: Scenario, record: RoundRecord) -> Observation:
         unknown=unknown,
         losses=record.losses,
         holdup=holdup,
+        _alive=[report.process for report in alive],
         late={} if holdup is None else waits,
         _shortage=record.shortage,
         _count_costs=partial(count_costs, [each.spending for each in correct if each.spending], record.uncounted),

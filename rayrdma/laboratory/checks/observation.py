@@ -114,6 +114,8 @@ class Observation:
     _count_costs: Callable[[], RoundCosts] | None = field(default=None, repr=False, compare=False)
     # The first events of a long simulated round, on which the simulator checks itself. None in any other round.
     _beginning: Sequence[Event] | None = field(default=None, repr=False, compare=False)
+    # The correct processes that have not crashed for good. Unlike the survivors, they are known in any round.
+    _alive: Sequence[int] = field(default=(), repr=False, compare=False)
     # Why the round was stopped for lack of memory, or an empty string.
     _shortage: str = field(default="", repr=False, compare=False)
 

@@ -107,8 +107,8 @@ def _still_deciding(observation: Observation) -> list[str]:
     """Return the processes ("p0") that still owe their single decision. The replicas of a log owe no last slot."""
     if any(decided.slot for decided in observation.decisions):
         return []
-    exempt = observation.finished | observation.crashed | observation.byzantine | observation.absent.keys()
-    return [f"p{process}" for process in range(observation.n - observation.protocol.clients) if process not in exempt]
+    unfinished = set(observation._alive) - observation.finished - observation.absent.keys()
+    return [f"p{process}" for process in sorted(unfinished) if process < observation.n - observation.protocol.clients]
 
 
 def _holds_despite_losses(cause: Cause, observation: Observation) -> bool:

@@ -43,6 +43,7 @@ def observe(kernel: Kernel) -> Observation:
         has_run_its_duration=kernel.is_time_up and not kernel.quiescent,
         links=kernel.links,
         unknown=NO_TRACE if kernel.trace is None else {},
+        _alive=up,
         _count_costs=partial(sum_round, kernel.spent(), kernel.spent_at_decision),
     )
 

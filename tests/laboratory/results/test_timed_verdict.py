@@ -2,7 +2,7 @@
 
 import pytest
 
-from rayrdma import Crash, Protocol
+from rayrdma import Crash, Protocol, Restart
 from tests.laboratory.simulator.test_time import Ping, Timed, having, run
 
 
@@ -38,6 +38,7 @@ def test_a_live_process_that_has_not_decided_in_time_leaves_the_run_without_a_ve
     assert (result.verdict, result.cause) == ("unknown", "cut-off")
     assert result.reason == "p1 did not decide within 50 ms, so a longer --duration may help"
     assert run(OnlyFirstDecides, 2, [Crash(process=0, at=10)], duration=50).verdict == "unknown"
+    assert run(having(OnlyFirstDecides, recovers=True), 2, [Restart(1, 10)], duration=50).verdict == "unknown"
 
 
 def test_neither_a_crashed_process_nor_a_replica_of_a_log_owes_a_decision():
