@@ -8,7 +8,8 @@ from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
-from rayrdma.laboratory.checks.observation import CannotCheck, Observation
+from rayrdma.laboratory.checks.observation import Observation
+from rayrdma.laboratory.checks.unknowns import CannotCheck
 
 from .records import LATENCY, RESENT_NAME, TIME_DIGITS, Call, read_calls
 
