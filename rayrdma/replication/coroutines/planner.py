@@ -270,9 +270,11 @@ class Planner:
         """Cancel the other tasks that have done I/O in a refused tick, because they would repeat it."""
         ended = ended | {each.task for each in self._verdicts}
         reason = f"it has done I/O outside a step, which another task's failure would repeat: {refusal.reason}"
-        # The last verdict runs first, so no cancellation wakes a task that has followed it in the tick.
         acted = dict.fromkeys(refusal.acted)
-        self._verdicts += [Verdict(each, reason, muted=frozenset(acted)) for each in acted if each not in ended]
+        self._verdicts += [Verdict(each, reason, muted=frozenset({each})) for each in acted if each not in ended]
+        # The last verdict runs first, so no cancellation wakes a task that has followed it in the tick.
+        order = {number: index for index, number in enumerate(dict.fromkeys(refusal.stepped))}
+        self._verdicts.sort(key=lambda each: order.get(each.task, -1))
 
     def _pause(self, reason: str, time_ns: int) -> None:
         self._paused_until_ns = time_ns + RETRY_DELAY_NS

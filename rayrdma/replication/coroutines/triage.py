@@ -46,13 +46,13 @@ class Refusal(NamedTuple):
     is_fault: bool = False
     growth_bytes: float = math.inf
     acting: tuple[int, ...] = ()
-    stepped: frozenset[int] = frozenset()
+    stepped: tuple[int, ...] = ()
     acted: tuple[int, ...] = ()
     culprit: int | None = None
 
     def at_fault(self, suspects: Iterable[int]) -> frozenset[int]:
         """Return the culprit if it is known, and otherwise those of some tasks that have run."""
-        return self.stepped.intersection(suspects) if self.culprit is None else frozenset({self.culprit})
+        return frozenset(suspects).intersection(self.stepped) if self.culprit is None else frozenset({self.culprit})
 
 
 class Delay(NamedTuple):

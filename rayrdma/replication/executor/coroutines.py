@@ -171,7 +171,7 @@ class CoroutineExecutor(StandAloneExecutor):
                 time_ns = max(moment.time_ns, moment.clock_ns)
                 refusal = self._refusal_of(replacement.error, moment)
                 stepped, acted, culprit = self._steps
-                refusal = refusal._replace(stepped=frozenset(stepped), acted=tuple(acted), culprit=culprit)
+                refusal = refusal._replace(stepped=tuple(stepped), acted=tuple(acted), culprit=culprit)
                 self.planner.on_refusal(tick, refusal, time_ns)
         return result
 
