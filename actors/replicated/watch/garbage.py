@@ -1,21 +1,26 @@
-"""Notices that a call may have left a finalizer to the garbage collector (rules E7 and E8 in `executor`).
+"""Notices that a call has ended, and may have left a finalizer to the garbage collector (rule E7 in `executor`).
 
 That is an object with ``__del__`` or a ``weakref.finalize``, or a suspended generator with a ``finally`` block, in a
 reference cycle. A method forms such a cycle with all its variables if it keeps a caught exception in one. Each replica
-would run the finalizer, at some later time and unwatched.
+would run the finalizer, so the leader collects it and logs the state instead.
 """
 
 from __future__ import annotations
 
 import asyncio
 import gc
-from dis import opmap
+from collections.abc import Callable
+from dis import get_instructions
 from inspect import CO_GENERATOR
+from itertools import pairwise
 from sys import getrefcount
 from types import CodeType, FrameType, GeneratorType
+from typing import TypeVar
 from weakref import WeakKeyDictionary
 
 from rayrdma.replication.coroutines.event_loop.tasks import Task
+
+T = TypeVar("T")
 
 
 class Garbage:
@@ -42,7 +47,7 @@ class Garbage:
     def add_generator(self, frame: FrameType) -> None:
         """Count the generators of a function that starts, if they may have to clean up."""
         code, caller = frame.f_code, frame.f_back or frame
-        has_handler = code.co_flags & CO_GENERATOR and opmap["PUSH_EXC_INFO"] in code.co_code[::2]
+        has_handler = code.co_flags & CO_GENERATOR and _handles_close(code)
         if has_handler and caller.f_globals.get("__name__") != "contextlib":  # ``with`` always finishes its generator
             self.add(code)
 
@@ -52,6 +57,14 @@ class Garbage:
         loop = asyncio._get_running_loop()
         task = None if loop is None else asyncio.current_task(loop)
         self._owners.append(task if isinstance(task, Task) else self)
+
+    def excuse(self, function: Callable[[], T]) -> T:
+        """Call a blocking step. Only the leader runs it, so its garbage is finalized once."""
+        self._settle()
+        try:
+            return function()
+        finally:
+            self._references = sum(map(getrefcount, self.kinds))
 
     def _settle(self) -> None:
         before, self._references = self._references, sum(map(getrefcount, self.kinds))
@@ -73,3 +86,19 @@ class Garbage:
             each.gi_suspended and id(each.gi_code) in kinds if type(each) is GeneratorType else id(type(each)) in kinds
             for each in gc.get_referrers(*self.kinds)
         )
+
+
+def _handles_close(code: CodeType) -> bool:
+    """Return whether a function has ``finally``, ``with``, or an ``except`` clause that may catch `GeneratorExit`."""
+    if {"GeneratorExit", "BaseException"} & {*code.co_names}:
+        return True
+    naming = "LOAD_GLOBAL", "LOAD_ATTR", "BUILD_TUPLE", "EXTENDED_ARG"  # these only name the classes of a clause
+    steps = [each for each in get_instructions(code) if each.opname not in naming]
+    for step, following in pairwise(steps):
+        if step.opname == "PUSH_EXC_INFO" and following.opname != "CHECK_EXC_MATCH":
+            return True
+        if step.opname == "CHECK_EXC_MATCH":  # a mismatch jumps to the next clause, which may be a bare one
+            target = next(each for each in steps if each.offset >= following.argval)
+            if target.opname not in ("CHECK_EXC_MATCH", "RERAISE"):
+                return True
+    return False

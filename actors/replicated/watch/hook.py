@@ -28,6 +28,7 @@ from rayrdma.actors.replicated.determinism.callers import PER_PROCESS_WORK, Call
 from rayrdma.actors.replicated.watch.changes import Changes
 from rayrdma.actors.replicated.watch.closed import ClosedCallTests
 from rayrdma.actors.replicated.watch.frames import FrameWatch
+from rayrdma.actors.replicated.watch.garbage import Garbage
 from rayrdma.actors.replicated.watch.known import (
     INPUTS,
     OUTPUT_PACKAGES,
@@ -584,7 +585,7 @@ class ProfileHook(Hook):
             self._change = self._undo()
         try:
             self._skipped = frame
-            return function()
+            return self._verdicts.leftovers.garbage.excuse(function)
         finally:
             self._skipped = skipped
             for names in [*entered]:
@@ -612,7 +613,7 @@ class ProfileHook(Hook):
         while self._leftovers:
             leftovers = self._leftovers.popitem()[0]
             if leftovers.garbage.kinds and leftovers.garbage.end():
-                self._collect_garbage(leftovers)
+                self._collect_garbage(leftovers.garbage)
             change = leftovers.end()
             self._change = self._change or change
         self._may_store = False
@@ -621,12 +622,10 @@ class ProfileHook(Hook):
         self._frames.clear()
         return self._undo()
 
-    def _collect_garbage(self, leftovers: Leftovers) -> None:
-        """Run the finalizers that the command may have left in reference cycles, under the hook."""
-        garbage = leftovers.garbage
+    def _collect_garbage(self, garbage: Garbage) -> None:
+        """Run the finalizers that the command may have left in reference cycles, and flag it if any has run."""
         if not self._execution.is_replay and (pending := garbage.count_pending()):
-            self.run(leftovers.cls, gc.collect, (), {})
-            garbage.end()
+            gc.collect()  # unwatched, because it also finalizes what steps, reads and other actors have left
             if garbage.count_pending() < pending:  # even a pure one may change the state, and a replay runs it later
                 self._flag("leaves a finalizer to the garbage collector")
 

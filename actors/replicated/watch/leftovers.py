@@ -54,7 +54,7 @@ class Leftovers:
     """The signs in the commands of one class of actors."""
 
     def __init__(self, cls: type) -> None:
-        self.cls, self.garbage = cls, Garbage()
+        self._cls, self.garbage = cls, Garbage()
         self._instances: dict[int, Any] = {}  # the actors that the command has called
         self._newest = -1
         self._definitions: list[ref[Any]] = []
@@ -89,7 +89,7 @@ class Leftovers:
         if frame.f_code.co_name == "__init__":
             known.append(type(frame.f_locals.get("self")))
         classes = (each for each in known if issubclass(type(each), type) and each not in self._references)
-        new = [each for each in classes if has_own_finalizer(each) and each not in (self.cls, *DISARMED_CLASSES)]
+        new = [each for each in classes if has_own_finalizer(each) and each not in (self._cls, *DISARMED_CLASSES)]
         self._references |= dict.fromkeys(new, 0)  # the command may have created an instance already
         for each in new:
             self.garbage.add(each)

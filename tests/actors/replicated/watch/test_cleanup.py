@@ -63,6 +63,19 @@ class Report:
         finish(*self.args)
 
 
+@rayrdma.step
+def connect():
+    report = Report(0, True)
+    report.itself = report
+
+
+def numbers():
+    try:
+        yield 1
+    except ValueError:
+        yield 0
+
+
 class Socket:
     def __reduce__(self):
         raise TypeError("a socket cannot be pickled")
@@ -242,6 +255,18 @@ class Jobs:
         except ValueError as error:
             _last = error
 
+    def connecting(self):
+        connect()
+        return "done"
+
+    def parsing(self):
+        lines = numbers()
+        try:
+            raise ValueError("bad row")
+        except ValueError as error:
+            _last = error
+        return next(lines)
+
     async def scan(self, seconds):
         for _ in rows(0, False):
             await asyncio.sleep(seconds)
@@ -323,17 +348,15 @@ def test_a_finalizer_of_a_failed_call_is_watched(method):
 
 
 @pytest.mark.parametrize("method", ["retry", "retry_with_object", "retry_with_finalize", "retry_async"])
-def test_a_finalizer_in_a_reference_cycle_is_watched(method):
+def test_a_finalizer_in_a_reference_cycle_runs_once(method):
     # Python reports it when the guard of a discarded copy stops a generator's cleanup.
     with patch("sys.unraisablehook", (ignored := []).append), jobs() as (cluster, actor, file):
         for _ in range(3):
             getattr(actor, method)(file, False)
-        refusal = outcome(getattr(actor, method), 0, True)
         cluster.kill_leader(actor)
         assert actor.counts() == (0, False, 0)
         gc.collect()
         assert os.fstat(file).st_size == 3
-        assert "changes the global finished" in str(refusal)
         assert all(each.exc_type is Discarded for each in ignored)
 
 
@@ -343,16 +366,27 @@ def test_a_generator_that_another_call_holds_is_no_garbage(caplog):
         assert "garbage" not in caplog.text
 
 
+def test_the_garbage_of_a_step_may_change_a_global():
+    with jobs() as (_, actor, _):
+        assert [actor.connecting() for _ in range(3)] == ["done"] * 3
+
+
+def test_a_generator_that_does_nothing_when_it_is_closed_is_not_counted(caplog):
+    with jobs() as (_, actor, _):
+        assert [actor.parsing() for _ in range(3)] == [1] * 3
+        assert "garbage" not in caplog.text
+
+
 def test_a_call_whose_io_is_rolled_back_for_another_is_cancelled_and_repeats_nothing():
     with jobs() as (cluster, actor, file):
         calls = [actor.hold.remote(method, file) for method in ("sending", "transfer")]
-        guilty = actor.hold.remote("hasty", 0)
+        guilty = actor.hold.remote("hasty", file)
         for error in (outcome(ray.get, each, timeout=60) for each in calls):
             assert isinstance(error, rayrdma.CallCancelled)
             assert "I/O" in str(error)
         assert isinstance(outcome(ray.get, guilty, timeout=60), rayrdma.CallCancelled)
         cluster.kill_leader(actor)
-        assert (actor.counts(), os.fstat(file).st_size) == ((0, False, 0), 2)
+        assert (actor.counts(), os.fstat(file).st_size) == ((0, False, 0), 3)
 
 
 def test_no_io_is_repeated_if_the_call_at_fault_is_unknown():

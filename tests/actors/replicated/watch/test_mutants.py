@@ -81,12 +81,11 @@ SCENARIOS = {
     "failed_method": partial(test_cleanup.test_a_finalizer_of_a_failed_call_is_watched, "fail"),
     "failed_coroutine": partial(test_cleanup.test_a_finalizer_of_a_failed_call_is_watched, "fail_async"),
     "failed_task": partial(test_cleanup.test_a_finalizer_of_a_failed_call_is_watched, "fail_in_task"),
-    "generator_in_a_cycle": partial(test_cleanup.test_a_finalizer_in_a_reference_cycle_is_watched, "retry"),
-    "object_in_a_cycle": partial(test_cleanup.test_a_finalizer_in_a_reference_cycle_is_watched, "retry_with_object"),
-    "finalize_in_a_cycle": partial(
-        test_cleanup.test_a_finalizer_in_a_reference_cycle_is_watched, "retry_with_finalize"
-    ),
-    "cycle_after_a_wait": partial(test_cleanup.test_a_finalizer_in_a_reference_cycle_is_watched, "retry_async"),
+    "generator_in_a_cycle": partial(test_cleanup.test_a_finalizer_in_a_reference_cycle_runs_once, "retry"),
+    "object_in_a_cycle": partial(test_cleanup.test_a_finalizer_in_a_reference_cycle_runs_once, "retry_with_object"),
+    "finalize_in_a_cycle": partial(test_cleanup.test_a_finalizer_in_a_reference_cycle_runs_once, "retry_with_finalize"),
+    "cycle_after_a_wait": partial(test_cleanup.test_a_finalizer_in_a_reference_cycle_runs_once, "retry_async"),
+    "verdict_order": test_cleanup.test_a_call_whose_io_is_rolled_back_for_another_is_cancelled_and_repeats_nothing,
     "acting_bystander": test_cleanup.test_a_call_whose_io_is_rolled_back_for_another_is_cancelled_and_repeats_nothing,
     "thread": partial(test_threads.test_a_change_on_a_thread_is_refused_and_undone, "threaded"),
     "thread_of_a_logger": partial(test_threads.test_the_threads_of_a_step_or_a_logger_may_change_a_global, "logging"),
