@@ -58,16 +58,22 @@ class LinkedLegs(ScheduledLegs):
     def __init__(self, kernel: Engine, schedule: Schedule, model: LinkModel) -> None:
         super().__init__(kernel, schedule)
         self._model = model
-        self._is_constant = type(schedule) is Constant  # saves a call for each message
+        self._resolution = float(kernel.resolution)  # a product of two floats is faster
+        self._is_constant = type(schedule) is Constant  # saves a call for each leg
         if model.links.cpu:
             self.on_arrival = self._arrival
 
     def send(self, sent: Sent, size: int) -> None:
-        kernel, (sender, to, message, _) = self._kernel, sent
-        delay = 1 if self._is_constant else self._delay(sender, -1 - to, kernel.elapsed())
-        arrival = None if delay == LOST else self._model.send(sender, to, size, kernel.base / self._unit, delay - 1)
+        kernel = self._kernel
+        sender, to, message, _ = sent
+        if self._is_constant:
+            arrival = self._model.send(sender, to, size, kernel.base / self._unit, 0.0)
+        elif (delay := self._delay(sender, -1 - to, kernel.elapsed())) != LOST:
+            arrival = self._model.send(sender, to, size, kernel.base / self._unit, delay - 1)
+        else:
+            arrival = None
         if arrival is not None:
-            key = 4 * round(arrival * kernel.resolution) + DELIVERY
+            key = 4 * round(arrival * self._resolution) + DELIVERY
             kernel.push((key, kernel.sequence, self.on_arrival, sent))
         elif kernel.trace is not None:
             kernel.trace.append(Lost(kernel.now, sender, to, message))
@@ -79,12 +85,12 @@ class LinkedLegs(ScheduledLegs):
             kernel.on_delivery(sent)
         elif (handled := self._model.receive(sent[1], kernel.base / self._unit)) is not None:
             kernel.sequence += 1
-            kernel.push((4 * round(handled * kernel.resolution) + DELIVERY, kernel.sequence, kernel.on_delivery, sent))
+            kernel.push((4 * round(handled * self._resolution) + DELIVERY, kernel.sequence, kernel.on_delivery, sent))
         elif kernel.trace is not None:
             kernel.trace.append(Lost(kernel.now, *sent[:3]))
 
     def request(self, operation: Operation, has_head_start: bool) -> int:
-        scheduled = super().request(operation, True)
+        scheduled = self._kernel.base if self._is_constant else super().request(operation, True)
         if has_head_start:
             return scheduled
         size = 0 if operation.kind in READ_KINDS else self._model.payload_size(operation.argument)
@@ -93,4 +99,5 @@ class LinkedLegs(ScheduledLegs):
 
     def response(self, operation: Operation, response: Any) -> int:
         trip = self._model.response(operation.process.id, operation.memory, self._model.payload_size(response), 0.0)
-        return super().response(operation, response) - self._unit + self._kernel.span(trip)
+        scheduled = self._kernel.base if self._is_constant else super().response(operation, response) - self._unit
+        return scheduled + self._kernel.span(trip)
