@@ -182,7 +182,7 @@ class SimulatedProcess(Process):
 
     def note(self, what: str, value: Any) -> None:
         value = self._recorded_note(value)
-        if isinstance(value, int | float) and not (self.byzantine or self.crashed):
+        if isinstance(value, (int, float)) and not (self.byzantine or self.crashed):
             self._kernel.samples.add(what, self._kernel.elapsed(), self.id, value)
         if self._kernel.trace is not None:
             self._kernel.trace.append(Noted(self._kernel.now, self.id, what, value))
