@@ -27,6 +27,7 @@ from .budget import MemoryBudget, rare_collections
 from .chosen_links import Loses, MessageName
 from .effects import without_effect
 from .kernel import BATCH_EVENTS, Kernel
+from .linked_kernel import LinkedKernel
 from .run import observe, round_is_over
 from .schedule import Adversary, Constant, Jitter, OmegaOutput, PartitionedSchedule, Recorded, Recorder, Schedule
 from .stepper import ReplayChoices, ScriptedOmega, Stepper
@@ -193,7 +194,8 @@ class _Round:
     def run(self, round: int, world: World, missing: Sequence[Fault], on_start: Callable[[], object]) -> SimulatedRound:
         """Run the round. ``missing`` are the faults that have had no effect in earlier rounds."""
         scenario, replayed = self._scenario, self._replayed
-        kind = Stepper if replayed is not None and replayed.order is not None else Kernel
+        timed = Kernel if scenario.links is None else LinkedKernel
+        kind = Stepper if replayed is not None and replayed.order is not None else timed
         resolution = None if replayed is None else replayed.resolution
         kernel = create_kernel(kind, scenario, self._schedule, round, world, True, self._budget.metered, resolution)
         kernel.holds_starts = has_pauses(scenario) if replayed is None else replayed.holds_starts

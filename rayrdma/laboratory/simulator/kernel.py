@@ -17,7 +17,7 @@ on the causal path that led to it.
 
 from __future__ import annotations
 
-from collections import defaultdict, deque
+from collections import defaultdict
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from heapq import heappop
 from typing import Any
@@ -57,7 +57,7 @@ from .omega import SimulatedOmega
 from .process import ByzantineProcess, Engine, SimulatedProcess
 from .schedule import Constant, Schedule
 from .watches import Watches, Watching
-from .world import DELIVERY, EFFECT, END, FAULT, RESOLUTION, Entry, World
+from .world import DELIVERY, EFFECT, END, FAULT, RESOLUTION, World
 
 MIN_EVENTS_AFTER_FINISH = 100
 """Processes that answer each other for ever get this many events after all have finished, and as many as before."""
@@ -67,7 +67,7 @@ MAX_CLOSELY_WATCHED_PROCESSES = 64
 """A larger system tests for the end of its round only once in about n events, because that visits all processes."""
 
 
-class _TimeIsUp(Exception):
+class TimeIsUp(Exception):
     """Ends a batch of events at the end of a round's duration, so that no event needs to test for that."""
 
 
@@ -217,7 +217,8 @@ class Kernel(Engine):
         test_every = 1 if n <= MAX_CLOSELY_WATCHED_PROCESSES else n - n % BATCH_EVENTS
         batch = min(test_every, BATCH_EVENTS) if until_finished else BATCH_EVENTS
         stop_at, is_lingering = event_limit, False
-        while (self._next or self._keys) and (events := self.events) < event_limit and not self.is_time_up:
+        following, keys, heap = self._next, self._keys, self._heap
+        while (following or keys or heap) and (events := self.events) < event_limit and not self.is_time_up:
             if until_finished and events % test_every == 0:
                 # Both tests visit all processes only when they end their phase of the round.
                 were_finished = is_lingering or self.all_finished()
@@ -256,17 +257,13 @@ class Kernel(Engine):
             self.base = key & -4
             try:
                 handler(argument)
-            except _TimeIsUp:
+            except TimeIsUp:
                 return handled + 1
         return count
 
-    def _first_in_calendar(self) -> Entry:
-        queue = self._queues[self._keys[0]]
-        return queue[0] if isinstance(queue, deque) else queue
-
     def _end_duration(self, _: None) -> None:
         self.is_time_up = True
-        raise _TimeIsUp
+        raise TimeIsUp
 
     def _has_events_in_flight(self) -> bool:
         return any(entry[2] in self._in_flight for entry in self._calendar_entries())
@@ -329,7 +326,7 @@ class Kernel(Engine):
     @property
     def quiescent(self) -> bool:
         """Whether no event is pending, so that nothing more can happen."""
-        return not (self._keys or self._next)
+        return not (self._keys or self._next or self._heap)
 
     def undecided(self) -> list[SimulatedProcess]:
         """Return the live, correct processes that have not finished."""

@@ -6,7 +6,7 @@ A *leg* is one trip: a message, a request to a memory, or the memory's response.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, cast
 
 from rayrdma.laboratory.link_model import LinkModel
 from rayrdma.model.operations import READ_KINDS, Operation
@@ -53,13 +53,18 @@ class ScheduledLegs:
 
 
 class LinkedLegs(ScheduledLegs):
-    """Legs that take the time of their links. Whatever the schedule chooses beyond one delay comes on top."""
+    """Legs that take the time of their links. Whatever the schedule chooses beyond one delay comes on top.
+
+    Attributes:
+        longest_trip: the longest time of a leg that waits in no queue, without its transfer.
+    """
 
     def __init__(self, kernel: Engine, schedule: Schedule, model: LinkModel) -> None:
         super().__init__(kernel, schedule)
         self._model = model
         self._resolution = float(kernel.resolution)  # a product of two floats is faster
         self._is_constant = type(schedule) is Constant  # saves a call for each leg
+        self.longest_trip = model.largest_latency + 2 * cast("float", model.links.cpu)
         if model.links.cpu:
             self.on_arrival = self._arrival
 

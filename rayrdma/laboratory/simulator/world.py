@@ -65,7 +65,9 @@ class VirtualClock:
     """
 
     # Use slots, because CPython's lookups are slow on an object with more than 30 entries in its __dict__.
-    __slots__ = ("_keys", "_next", "_queues", "base", "push", "push_next", "resolution", "sequence", "trace", "world")
+    __slots__ = (
+        "_heap", "_keys", "_next", "_queues", "base", "push", "push_next", "resolution", "sequence", "trace", "world",
+    )  # fmt: skip
 
     def __init__(self, world: World, trace: bool, resolution: int) -> None:
         self.world = world
@@ -79,6 +81,7 @@ class VirtualClock:
         self.push: Callable[[Entry], None] = self._enqueue
         self._next: deque[Entry] = deque()
         self.push_next: Callable[[Entry], None] = self._next.append
+        self._heap: list[Entry] = []  # some subclasses use this instead of the calendar
 
     @property
     def now(self) -> float:
@@ -106,6 +109,10 @@ class VirtualClock:
             queue.append(entry)
         else:
             self._queues[entry[0]] = deque((queue, entry))
+
+    def _first_in_calendar(self) -> Entry:
+        queue = self._queues[self._keys[0]]
+        return queue[0] if isinstance(queue, deque) else queue
 
     def _calendar_entries(self) -> Iterator[Entry]:
         """Yield the pending events, in no particular order."""

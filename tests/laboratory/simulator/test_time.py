@@ -10,6 +10,8 @@ import rayrdma
 from rayrdma import CrashSet, Down, Experiment, Links, Protocol, Record, Region, RunConfig, ScalingConfig, everyone
 from rayrdma.laboratory.faults.parsing import parse_crash_sets, parse_partitions, parse_pauses
 from rayrdma.laboratory.links import parse_links
+from rayrdma.laboratory.simulator import engine, linked_kernel
+from rayrdma.laboratory.simulator.kernel import Kernel
 
 
 class Ping(Record, frozen=True):
@@ -224,6 +226,29 @@ def test_a_run_with_links_and_downtime_replays_without_its_file(schedule, tmp_pa
     saved = json.loads(Path(result.folder, "samples.json").read_text())
     assert saved["got"]["values"] == list(result.samples["got"].values)
     assert json.loads(result.json())["samples"]["got"]["count"] == len(result.samples["got"])
+
+
+@pytest.mark.parametrize("limits", [{}, {"duration": 6.5}, {"max_events": 77}], ids=["rest", "duration", "events"])
+@pytest.mark.parametrize(
+    "links",
+    [
+        Links(latency=2, cpu=0.25),  # many events have the same time
+        Links(latency=0, jitter=1e-5),  # a bucket is narrower than a tick
+        Links(latency=[[0.1, 3], [3, 0.1]], jitter=1, bandwidth=100, cpu=0.01, ordered=True),
+    ],
+    ids=["ties", "narrow", "all"],
+)
+def test_buckets_change_neither_the_order_nor_the_number_of_events(links, limits, monkeypatch):
+    def simulate():
+        faults = [Down(1, 2, 3), rayrdma.Pause(2, 1, 4.5)]
+        experiment = Experiment("pbft", scaling=ScalingConfig(10), run=RunConfig(links=links, **limits), faults=faults)
+        (simulated,) = engine.simulate(experiment.scenario())
+        return simulated.observation.trace, simulated.observation.stopped_at, simulated.events, simulated.is_over
+
+    monkeypatch.setattr(linked_kernel, "MIN_MOVED_EVENTS", 0)
+    with_buckets = simulate()
+    monkeypatch.setattr(engine, "LinkedKernel", Kernel)
+    assert with_buckets == simulate()
 
 
 def test_a_time_with_a_unit_means_the_same_in_both_engines():
