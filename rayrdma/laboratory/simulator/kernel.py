@@ -241,11 +241,11 @@ class Kernel(Engine):
         for handled in range(count):
             if shared_state.is_sampling:
                 shared_state.sample()
-            if following and (not keys or following[0][0] < keys[0]):
+            if following and (not keys or (first := following[0][0]) < keys[0]):
                 key, _, handler, argument = following.popleft()
             elif not keys:
                 return handled
-            elif following and following[0][0] == keys[0] and following[0] < self._first_in_calendar():
+            elif following and first == keys[0] and following[0] < self._first_in_calendar():
                 key, _, handler, argument = following.popleft()  # it has the same key, but is older
             elif type(queue := queues[keys[0]]) is tuple:  # a lone event
                 key, _, handler, argument = queue
