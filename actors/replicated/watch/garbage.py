@@ -9,14 +9,15 @@ from __future__ import annotations
 
 import asyncio
 import gc
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dis import get_instructions
 from inspect import CO_GENERATOR
 from itertools import pairwise
 from sys import getrefcount
 from types import CodeType, FrameType, GeneratorType
 from typing import TypeVar
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from rayrdma.replication.coroutines.event_loop.tasks import Task
 
@@ -37,19 +38,29 @@ class Garbage:
         self._references = 0
         self._owners: list[Task | Garbage] = []  # what has run in the command; this object stands for all but tasks
         self._balances: WeakKeyDictionary[Task | Garbage, int] = WeakKeyDictionary()
+        self._older: WeakValueDictionary[int, object] = WeakValueDictionary()  # by id
 
-    def add(self, kind: type | CodeType) -> None:
-        """Start to count. All references that exist already go to the running call, which may have created one."""
-        if all(each is not kind for each in self.kinds):  # the code of a class that is loaded again is equal
+    def add(self, kinds: Iterable[type | CodeType], frame: FrameType) -> None:
+        """Start to count. All references that exist already go to the running call, which may have created one.
+
+        Args:
+            frame: that of the function that starts. If it is ``__init__``, its object is new.
+        """
+        known = set(map(id, self.kinds))  # the code of a class that is loaded again is equal
+        if new := [each for each in kinds if id(each) not in known]:
             self.begin()
-            self.kinds.append(kind)
+            self.kinds += new
+            for each in _pending(new):
+                if each is not frame.f_locals.get("self"):
+                    with suppress(TypeError):  # a class with slots may have no weak references
+                        self._older[id(each)] = each
 
     def add_generator(self, frame: FrameType) -> None:
         """Count the generators of a function that starts, if they may have to clean up."""
         code, caller = frame.f_code, frame.f_back or frame
         has_handler = code.co_flags & CO_GENERATOR and _handles_close(code)
         if has_handler and caller.f_globals.get("__name__") != "contextlib":  # ``with`` always finishes its generator
-            self.add(code)
+            self.add([code], frame)
 
     def begin(self) -> None:
         """Record that a method, a callback or a step of a task is about to run."""
@@ -80,12 +91,18 @@ class Garbage:
         return max(balances, default=0) > 0
 
     def count_pending(self) -> int:
-        """Return how many of the objects have yet to be finalized. This visits the whole heap."""
-        kinds = set(map(id, self.kinds))
-        return sum(
-            each.gi_suspended and id(each.gi_code) in kinds if type(each) is GeneratorType else id(type(each)) in kinds
-            for each in gc.get_referrers(*self.kinds)
-        )
+        """Return how many objects have yet to be finalized, apart from those that existed before they were counted."""
+        return sum(id(each) not in self._older for each in _pending(self.kinds))
+
+
+def _pending(kinds: list[type | CodeType]) -> list[object]:
+    """Return the instances of some classes, and the suspended generators of some functions, from the whole heap."""
+    ids = set(map(id, kinds))
+    return [
+        each
+        for each in gc.get_referrers(*kinds)
+        if (each.gi_suspended and id(each.gi_code) in ids if type(each) is GeneratorType else id(type(each)) in ids)
+    ]
 
 
 def _handles_close(code: CodeType) -> bool:

@@ -343,7 +343,7 @@ class ProfileHook(Hook):
 
     def _on_finalize(self, frame: FrameType) -> None:
         if self._is_users(frame.f_back or frame):
-            self._verdicts.leftovers.garbage.add(finalize)
+            self._verdicts.leftovers.garbage.add([finalize], frame)
 
     def _is_users(self, frame: FrameType) -> bool:
         return self._verdicts.known.origin(frame.f_globals.get("__name__")) is Origin.USER

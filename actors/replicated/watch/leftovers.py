@@ -91,8 +91,7 @@ class Leftovers:
         classes = (each for each in known if issubclass(type(each), type) and each not in self._references)
         new = [each for each in classes if has_own_finalizer(each) and each not in (self._cls, *DISARMED_CLASSES)]
         self._references |= dict.fromkeys(new, 0)  # the command may have created an instance already
-        for each in new:
-            self.garbage.add(each)
+        self.garbage.add(new, frame)
         # This reports what the state holds already, as a stored one may, so that the command is not blamed for it.
         for instance in self._instances.values() if new else ():
             with suppress(Exception):

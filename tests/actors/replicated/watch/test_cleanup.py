@@ -366,6 +366,14 @@ def test_a_generator_that_another_call_holds_is_no_garbage(caplog):
         assert "garbage" not in caplog.text
 
 
+def test_older_garbage_flags_no_call():
+    with jobs() as (_, actor, _):
+        report = Report(0, False)
+        report.itself = report
+        del report
+        assert (actor.parsing(), actor.status().nondeterministic) == (1, {})
+
+
 def test_the_garbage_of_a_step_may_change_a_global():
     with jobs() as (_, actor, _):
         assert [actor.connecting() for _ in range(3)] == ["done"] * 3
