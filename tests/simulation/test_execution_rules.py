@@ -338,7 +338,7 @@ def with_file(test, *args, opened=lambda file: file):
         with (directory / "effects").open("wb") as file:
             try:
                 test(*args, opened(file))
-            except pytest.fail.Exception as error:
+            except (pytest.fail.Exception, rayrdma.CallCancelled) as error:  # the test expects that call to succeed
                 raise AssertionError(error) from None
 
     return scenario
