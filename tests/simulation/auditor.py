@@ -6,6 +6,7 @@ import time
 from ray.util.queue import Empty
 
 import rayrdma
+from tests.simulation.checks import may_lose_its_end
 from tests.simulation.clients import RETRY_DELAY_S, Client
 from tests.simulation.configuration import LEASE_S, WAITING_LEDGER
 from tests.simulation.progress import abandoned_work, dead_tasks
@@ -97,7 +98,8 @@ class Auditor(Client):
         if self.configuration.waits(name) and has_leader and "_open_periodically" not in status.tasks.background:
             self.history.closed_gates.add(name)
         # As in Ray, a .remote() call outlives its caller. The leader must have cancelled every other call.
-        orphans = sum(call.is_remote and call.end == math.inf for call in self.history.of_kind("hang"))
+        remote = [call for call in self.history.of_kind("hang") if call.is_remote]
+        orphans = sum(call.end == math.inf or may_lose_its_end(self.history, call) for call in remote)
         orphans *= self.kernel.now > self._started + CANCELLATION_WAIT_S
         has_calls = status.tasks.calls.keys() - {"hang"} or status.tasks.calls.get("hang", 0) > orphans
         is_settled = not has_calls and status.tasks.background.keys() <= {"_open_periodically"}

@@ -103,6 +103,13 @@ def _losses_since(history, start):
     return history.faults_during(LOSSES, start, math.inf) if history.configuration.stored else []
 
 
+def may_lose_its_end(history, operation):
+    """Return whether a restore may have undone a call's cancellation, which ``flush_seconds`` allows."""
+    window = history.configuration.flush_seconds
+    losses = _losses_since(history, operation.start) if window else []
+    return any(operation.start <= loss.start <= operation.end + window + FLUSH_SLACK_S for loss in losses)
+
+
 def may_be_rolled_back(history, operation):
     return bool(history.configuration.flush_seconds and _losses_since(history, operation.start))
 
