@@ -73,7 +73,7 @@ class SampleBook(dict[str, Samples]):
 
     def add(self, name: str, time: float, process: int, value: Any) -> None:
         """Add a note if its value is a number."""
-        if isinstance(value, int | float) and isinstance(name, str):
+        if isinstance(value, (int, float)) and isinstance(name, str):
             if (samples := self.get(name)) is None:
                 samples = self[name] = Samples()
             try:
