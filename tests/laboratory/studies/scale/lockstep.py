@@ -37,7 +37,8 @@ class Lockstep(Schedule):
         self._members = [[p for p in graph.closed(object) if p in self._number] for object in range(graph.n)]
         self._arrivals: dict[tuple[int, int], list[int]] = {}
 
-    def delay(self, process: int, memory: int, now: int) -> int:
+    def delay(self, process: int, memory: int, now: float) -> int:
+        now = int(now)  # every delay of this schedule is whole
         phase, time = divmod(now, self._window)
         if memory >= 0:
             if time in (FIRST, OTHERS):
