@@ -39,6 +39,14 @@ def test_every_limit_and_recovery_path_exists():
         patching.current("channel.NO_SUCH_LIMIT")
 
 
+@pytest.mark.slow
+def test_low_memory_only_delays_an_answer_that_is_replicated_by_state():
+    # The seed has ``verify=True``, no follower that responds, and a call whose answer arrives while memory is low.
+    outcome = run_seed(861397100)
+    assert {"low_memory", "a"} <= {*draw(861397100).faults, *draw(861397100).verified}
+    assert not outcome.report
+
+
 def test_a_small_ring_is_overtaken_only_while_its_seed_runs():
     configuration = Configuration(
         features=("remote",), faults=("kill",), fault_count=2, seconds=0.5, economical=True, limits=(("shape.ring", 8),)

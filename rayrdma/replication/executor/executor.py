@@ -56,6 +56,7 @@ from rayrdma.replication.consensus.entries import (
 from rayrdma.replication.consensus.interface import (
     ACCEPT_STATE,
     REFUSE,
+    SETTLE,
     TRANSACTION,
     BackgroundCall,
     Call,
@@ -309,7 +310,9 @@ class Executor(Auditor):
     def _run(self, attempt: Attempt) -> None:
         """Execute a call, and record what it has done."""
         execution = self._execution
-        execution.effect = "is replicated by state" if attempt.by_state else ""
+        assumed_effect = "is replicated by state" if attempt.by_state else ""
+        # Answers are discarded if their command is refused after an effect, so only one that the hook sees counts.
+        execution.effect = "" if attempt.info.method == SETTLE else assumed_effect
         execution.clock_ns = 0
         execution.other_results = []
         self._needs_state = False
@@ -324,7 +327,7 @@ class Executor(Auditor):
             raise self._step_down_error
         if execution.unreproduced and (error := self._abandon_rollback()):
             raise refusal_after_io(error) if self._has_done_io() else refusal(error)
-        attempt.effect = execution.effect
+        attempt.effect = execution.effect or assumed_effect
         attempt.clock_ns = clock_ns = execution.clock_ns
         attempt.other_results = execution.other_results
         attempt.has_dropped_inputs = execution.has_dropped_inputs
@@ -334,7 +337,7 @@ class Executor(Auditor):
 
     def _check(self, attempt: Attempt, savepoint: Savepoint[Any] | None) -> None:
         """Raise `Replaced` if the call that has just run must not be logged."""
-        has_done_io = self._has_done_io()
+        has_done_io, has_effect = self._has_done_io(), bool(self._execution.effect)
         try:
             if self._execution.threads:
                 self._check_threads(attempt.info, attempt.actors, savepoint)
@@ -344,7 +347,7 @@ class Executor(Auditor):
                 savepoint.check(attempt.result)
         except Replaced as replacement:
             if has_done_io and replacement.error is not None:  # the caller must know that a retry repeats it
-                vars(replacement.error)[HAS_EFFECT] = bool(attempt.effect)
+                vars(replacement.error)[HAS_EFFECT] = has_effect
                 raise refusal_after_io(replacement.error) from None
             raise
 
