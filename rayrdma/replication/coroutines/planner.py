@@ -274,6 +274,16 @@ class Planner:
         self._verdicts += [Verdict(each, reason, muted=frozenset({each})) for each in acted if each not in ended]
         # The last verdict runs first, so no cancellation wakes a task that has followed it in the tick.
         order = {number: index for index, number in enumerate(dict.fromkeys(refusal.stepped))}
+        assert self._machine.scheduler is not None
+        for family in self._machine.scheduler.roots().values():  # a cancellation spreads within a family
+            numbers = {task.number for task in family}
+            muted = numbers & acted.keys()
+            self._verdicts = [
+                each._replace(muted=each.muted | muted) if each.task in numbers else each for each in self._verdicts
+            ]
+            for task in reversed(family):  # it runs the children's cleanup, so it must not precede their own
+                if task.number in order:
+                    order[task.number] = min(order[each] for each in (task.number, *task.children) if each in order)
         self._verdicts.sort(key=lambda each: order.get(each.task, -1))
 
     def _pause(self, reason: str, time_ns: int) -> None:

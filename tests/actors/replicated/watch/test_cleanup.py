@@ -272,6 +272,28 @@ class Jobs:
             await asyncio.sleep(seconds)
         return "done"
 
+    async def closing(self, file):
+        try:
+            await asyncio.sleep(5)
+        finally:
+            finish(file, changes=False)
+
+    async def awaiting(self, file):
+        await asyncio.create_task(self.closing(file))
+
+    async def with_child(self, file):
+        await asyncio.create_task(self.closing(file))
+        finish(file)
+
+    async def with_grandchild(self, file):
+        await asyncio.create_task(self.awaiting(file))
+        finish(file)
+
+    async def with_group(self, file):
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self.closing(file))
+        finish(file)
+
     async def sending(self, file):
         await asyncio.sleep(5)
         finish(file, changes=False)
@@ -395,6 +417,14 @@ def test_a_call_whose_io_is_rolled_back_for_another_is_cancelled_and_repeats_not
         assert isinstance(outcome(ray.get, guilty, timeout=60), rayrdma.CallCancelled)
         cluster.kill_leader(actor)
         assert (actor.counts(), os.fstat(file).st_size) == ((0, False, 0), 3)
+
+
+@pytest.mark.parametrize("method", ["with_child", "with_grandchild", "with_group"])
+def test_the_cancellation_of_a_parent_repeats_no_cleanup_of_its_children(method):
+    with jobs() as (_, actor, file):
+        error = outcome(ray.get, actor.run.remote(method, file), timeout=60)
+        assert isinstance(error, ExceptionGroup if method == "with_group" else rayrdma.CallCancelled)
+        assert (actor.counts(), os.fstat(file).st_size) == ((0, False, 0), 2)
 
 
 def test_no_io_is_repeated_if_the_call_at_fault_is_unknown():

@@ -85,6 +85,9 @@ SCENARIOS = {
     "object_in_a_cycle": partial(test_cleanup.test_a_finalizer_in_a_reference_cycle_runs_once, "retry_with_object"),
     "finalize_in_a_cycle": partial(test_cleanup.test_a_finalizer_in_a_reference_cycle_runs_once, "retry_with_finalize"),
     "cycle_after_a_wait": partial(test_cleanup.test_a_finalizer_in_a_reference_cycle_runs_once, "retry_async"),
+    "muted_family": partial(
+        test_cleanup.test_the_cancellation_of_a_parent_repeats_no_cleanup_of_its_children, "with_child"
+    ),
     "verdict_order": test_cleanup.test_a_call_whose_io_is_rolled_back_for_another_is_cancelled_and_repeats_nothing,
     "acting_bystander": test_cleanup.test_a_call_whose_io_is_rolled_back_for_another_is_cancelled_and_repeats_nothing,
     "thread": partial(test_threads.test_a_change_on_a_thread_is_refused_and_undone, "threaded"),
