@@ -16,10 +16,11 @@ from inspect import CO_GENERATOR
 from itertools import pairwise
 from sys import getrefcount
 from types import CodeType, FrameType, GeneratorType
-from typing import TypeVar
-from weakref import WeakKeyDictionary, WeakValueDictionary
+from typing import Any, TypeVar
+from weakref import WeakKeyDictionary, WeakValueDictionary, finalize
 
 from rayrdma.replication.coroutines.event_loop.tasks import Task
+from rayrdma.replication.serde.finalizers import is_users_finalizer
 
 T = TypeVar("T")
 
@@ -39,6 +40,7 @@ class Garbage:
         self._owners: list[Task | Garbage] = []  # what has run in the command; this object stands for all but tasks
         self._balances: WeakKeyDictionary[Task | Garbage, int] = WeakKeyDictionary()
         self._older: WeakValueDictionary[int, object] = WeakValueDictionary()  # by id
+        self._older_finalizers: dict[int, object] = {}  # a ``finalize`` has no weak references, and keeps nothing alive
 
     def add(self, kinds: Iterable[type | CodeType], frame: FrameType) -> None:
         """Start to count. All references that exist already go to the running call, which may have created one.
@@ -51,7 +53,9 @@ class Garbage:
             self.begin()
             self.kinds += new
             for each in _pending(new):
-                if each is not frame.f_locals.get("self"):
+                if type(each) is finalize:  # the one that is being set up is not pending yet
+                    self._older_finalizers[id(each)] = each
+                elif each is not frame.f_locals.get("self"):
                     with suppress(TypeError):  # a class with slots may have no weak references
                         self._older[id(each)] = each
 
@@ -92,17 +96,19 @@ class Garbage:
 
     def count_pending(self) -> int:
         """Return how many objects have yet to be finalized, apart from those that existed before they were counted."""
-        return sum(id(each) not in self._older for each in _pending(self.kinds))
+        return len(set(map(id, _pending(self.kinds))).difference(self._older, self._older_finalizers))
 
 
 def _pending(kinds: list[type | CodeType]) -> list[object]:
-    """Return the instances of some classes, and the suspended generators of some functions, from the whole heap."""
+    """Return the objects of some classes or generator functions that have yet to be finalized, from the whole heap."""
     ids = set(map(id, kinds))
-    return [
-        each
-        for each in gc.get_referrers(*kinds)
-        if (each.gi_suspended and id(each.gi_code) in ids if type(each) is GeneratorType else id(type(each)) in ids)
-    ]
+
+    def is_pending(each: Any) -> bool:
+        if type(each) is GeneratorType:
+            return bool(each.gi_suspended) and id(each.gi_code) in ids
+        return id(type(each)) in ids and (type(each) is not finalize or is_users_finalizer(each))
+
+    return [*filter(is_pending, gc.get_referrers(*kinds))]
 
 
 def _handles_close(code: CodeType) -> bool:

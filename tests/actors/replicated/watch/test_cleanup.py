@@ -259,6 +259,10 @@ class Jobs:
         connect()
         return "done"
 
+    def borrowing(self):
+        weakref.finalize(_socket := Socket(), finish, 0, False)
+        return 1
+
     def parsing(self):
         lines = numbers()
         try:
@@ -392,8 +396,9 @@ def test_older_garbage_flags_no_call():
     with jobs() as (_, actor, _):
         report = Report(0, False)
         report.itself = report
+        weakref.finalize(report, finish, 0, False)
         del report
-        assert (actor.parsing(), actor.status().nondeterministic) == (1, {})
+        assert (actor.parsing(), actor.borrowing(), actor.status().nondeterministic) == (1, 1, {})
 
 
 def test_the_garbage_of_a_step_may_change_a_global():
