@@ -10,6 +10,7 @@ from __future__ import annotations
 import ctypes
 import os
 import sys
+import tempfile
 import threading
 from collections import deque
 from importlib.machinery import ModuleSpec
@@ -103,7 +104,8 @@ class CompChannel:
     """Always readable, so nobody sleeps for long."""
 
     def __init__(self, context: Context) -> None:
-        self._file = os.memfd_create("infinibandevent")
+        self._file, path = tempfile.mkstemp(prefix="infinibandevent")  # some builds of Python lack memfd_create
+        os.unlink(path)
 
     def get_cq_event(self, queue: CQ) -> None:
         pass
