@@ -26,7 +26,7 @@ def _files(folder: str, *names: str) -> list[str]:
 
 IN_ONE_PROCESS = _files(
     "transports/verbs",
-    *("agent", "agent_mutants", "connection_mutants", "doubt", "durable", "fan", "forks", "hardware"),
+    *("agent", "agent_mutants", "cards", "connection_mutants", "doubt", "durable", "fan", "forks", "hardware"),
     *("keys", "moments", "overtaken", "same_answers", "schedules", "strangers"),
 )
 SMOKE = ["tests/transports/verbs/test_log.py::test_nothing_that_was_answered_is_lost_with_a_leader[3-1]"]

@@ -14,14 +14,16 @@ So do its writes to each region. A key that was given to another process is not 
 
 **Revocation.** Read permission is revoked by deregistration. For write permission, see `Revocation`.
 
-**Instances.** Each protocol instance has new keys, so the device rejects a process that still uses the old ones.
+**Grants.** A *grant* lasts from a registration to its deregistration. It has a number, because its key may recur in a
+later grant. `endpoint` explains why the device still rejects a write that was meant for an earlier one.
+
+**Instances.** All grants end with their protocol instance, so the device rejects a process that is still in an old one.
 """
 
 from __future__ import annotations
 
 import threading
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any
 
@@ -29,7 +31,8 @@ from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.model.permissions import Permission
 from rayrdma.model.regions import Region
 
-from .device import MAY_READ, MAY_SWAP, MAY_WRITE, NOTHING, Device, DeviceMemory, QueuePair, Registration
+from .device import MAY_READ, MAY_SWAP, MAY_WRITE, NOTHING, Device, DeviceMemory, Registration
+from .endpoint import Endpoint
 from .handshake import (
     Address,
     ChangeAccess,
@@ -75,32 +78,41 @@ class Revocation(Enum):
     REGISTRATION = "deregistration"
 
 
-@dataclass
-class Reading:
-    """One process's resources for reading: a queue pair, and a registration of each region that it may read."""
+class Reading(Endpoint):
+    """One process's resources for reading: a queue pair, and a registration of each region that it may read.
 
-    domain: Any
-    pair: QueuePair | None = None
-    registrations: dict[str, Registration] = field(default_factory=dict)
+    It is retired only with its instance. Until then, an old key that recurs in its domain reads only what the process
+    may read at that moment.
+    """
+
+    def __init__(self, device: Device, domain: Any = None) -> None:
+        super().__init__(device, domain)
+        self.registrations: dict[str, Registration] = {}
 
 
-@dataclass
-class Writing:
+class Writing(Endpoint):
     """One process's resources for writing to one region.
 
     Attributes:
         access: the access flags that the process needs in order to write.
         allowed: whether the process currently has write permission.
-        left: for a region that is written in place, the process's last key and a copy of the region from the moment
+        left: for a region that is written in place, the process's last grant and a copy of the region from the moment
             when it lost its permission. The copy shows whether a write with an unknown outcome took effect.
     """
 
-    domain: Any
-    access: int
-    pair: QueuePair | None = None
-    registration: Registration | None = None
-    allowed: bool = False
-    left: tuple[int, bytes] = (0, b"")
+    def __init__(self, device: Device, access: int) -> None:
+        super().__init__(device)
+        self.access = access
+        self.registration: Registration | None = None
+        self.allowed = False
+        self.left: tuple[int, bytes] = (0, b"")
+
+    def end_grant(self) -> None:
+        """Close the registration, if there is one, and retire the queue pair."""
+        if self.registration is not None:
+            self.registration.close()
+            self.registration = None
+            self.retire()
 
 
 class Part:
@@ -165,9 +177,9 @@ class VerbsMemory:
         self.revocation = revocation or Revocation.REGISTRATION
         self._parts = {region.name: self._new_part(region, n) for region in regions if not region.covers}
         self._completions = device.completions()
-        self._reading = {process: Reading(device.domain()) for process in self._processes}
+        self._reading = {process: Reading(device) for process in self._processes}
         self._writing = {
-            (process, name): Writing(device.domain(), part.access)
+            (process, name): Writing(device, part.access)
             for process in self._processes
             for name, part in self._parts.items()
         }
@@ -191,11 +203,14 @@ class VerbsMemory:
     def reset(self, instance: int) -> None:
         """Open a protocol instance, with empty registers and the initial permissions. Reject all other instances."""
         with self._lock:
+            for name in self._parts:
+                self._give(name, Permission())
+            self._renew()
+            for reading in self._reading.values():
+                reading.retire()
             for name, part in self._parts.items():
-                self._give(name, Permission())  # revoke all access while the region is cleared
                 part.memory.bytes[:] = bytes(part.memory.size)
                 self._give(name, part.region.permission)
-            self._renew()
             self._instance = instance
 
     def crash(self) -> None:
@@ -218,18 +233,16 @@ class VerbsMemory:
                 if writing.registration is not None:
                     writing.registration.close()
             for held in self._all_held():
-                held.domain.close()
+                held.close()
             self._reading, self._writing = {}, {}
             self._completions.close()
 
-    def _all_held(self) -> list[Reading | Writing]:
+    def _all_held(self) -> list[Endpoint]:
         return [*self._reading.values(), *self._writing.values()]
 
     def _drop_pairs(self) -> None:
         for held in self._all_held():
-            if held.pair is not None:
-                held.pair.close()
-                held.pair = None
+            held.drop_pair()
 
     @property
     def queue_pairs(self) -> int:
@@ -246,7 +259,7 @@ class VerbsMemory:
             reading, writing = self._reading[process], self._writing[process, name]
             reads = process in new.readers
             if writing.allowed and (process not in new.writers or reads != (process in old.readers)):
-                # A swap needs both read and write permission, so a change of either must invalidate the write key.
+                # A swap needs both read and write permission, so a change of either must end the write grant.
                 self._revoke(writing, part)
             if name in reading.registrations and not reads:
                 reading.registrations.pop(name).close()
@@ -263,18 +276,17 @@ class VerbsMemory:
     def _revoke(self, writing: Writing, part: Part) -> None:
         """Revoke a process's write permission. When this returns, none of its writes to the region can take effect."""
         writing.allowed = False
-        key = writing.registration.key if writing.registration is not None else 0
+        grant = writing.registration.grant if writing.registration is not None else 0
         if self.revocation is Revocation.FLAGS:
             self._set_flags(writing, NOTHING)
             self._stale.append(writing)
-        elif writing.registration is not None:
-            writing.registration.close()
-            writing.registration = None
+        else:
+            writing.end_grant()
         if isinstance(part.layout, InPlace):
-            writing.left = key, part.records()
+            writing.left = grant, part.records()
 
     def _allow(self, writing: Writing, memory: DeviceMemory) -> None:
-        """Grant write permission under a new key, so that the process can detect that it was revoked in between."""
+        """Give write permission as a new grant, so that the process can detect that it was revoked in between."""
         if writing in self._stale:
             self._renew()
         if writing.registration is None:
@@ -283,14 +295,12 @@ class VerbsMemory:
         writing.allowed = True
 
     def _renew(self) -> None:
-        """Deregister the keys of the writers that were revoked by flags.
+        """End the grants of the writers that were revoked by flags.
 
         After a permission change this runs once the reply is sent, so that it adds no latency.
         """
         for writing in self._stale:
-            if writing.registration is not None:
-                writing.registration.close()
-                writing.registration = None
+            writing.end_grant()
         self._stale.clear()
 
     def _set_flags(self, writing: Writing, access: int) -> None:
@@ -327,16 +337,16 @@ class VerbsMemory:
             self._renew()
 
     def _reply(self, process: int, request: HandshakeRequest) -> HandshakeReply:
-        what = request.what
+        what, is_current = request.what, request.instance == self._instance
         if isinstance(what, Learn):
             return self._tell(process, request, self._parts)
         if isinstance(what, Connect) and what.region is None:
-            return self._tell(process, request, self._parts, address=self._connect(process, what))
+            return self._tell(process, request, self._parts, address=self._connect(process, what, is_current))
         if what.region not in self._parts:
             return self._tell(process, request, ())
         if isinstance(what, Connect):
-            return self._tell(process, request, (what.region,), address=self._connect(process, what))
-        if request.instance != self._instance:
+            return self._tell(process, request, (what.region,), address=self._connect(process, what, is_current))
+        if not is_current:
             return self._tell(process, request, ())
         if isinstance(what, ChangeAccess):
             self._change(process, what)
@@ -353,20 +363,30 @@ class VerbsMemory:
 
         A request from another protocol instance than the memory's gets no keys.
         """
-        keys = {}
+        keys, retired = {}, list[str | None]()
         if request.instance == self._instance:
+            if self._reading[process].is_retired:
+                retired.append(None)
             for name in names:
                 read, writing = self._reading[process].registrations.get(name), self._writing[process, name]
                 write = writing.registration if writing.allowed else None
                 layout, memory = self._parts[name].layout, self._parts[name].memory
                 slots = layout.slots(memoryview(memory.bytes), process) if isinstance(layout, Committed) else {}
                 keys[name] = Keys(
-                    memory.address, read.key if read else 0, write.key if write else 0, slots, memory.size
+                    base=memory.address,
+                    read=read.key if read else 0,
+                    write=write.key if write else 0,
+                    slots=slots,
+                    size=memory.size,
+                    read_grant=read.grant if read else 0,
+                    write_grant=write.grant if write else 0,
                 )
-        return HandshakeReply(request.number, self._instance, keys, **more)
+                if writing.is_retired:
+                    retired.append(name)
+        return HandshakeReply(request.number, self._instance, keys, retired=retired, **more)
 
-    def _connect(self, process: int, what: Connect) -> Address:
-        """Connect or reconnect a queue pair. Unfinished operations of its previous connection never take effect."""
+    def _connect(self, process: int, what: Connect, is_current: bool) -> Address:
+        """Connect or reconnect a queue pair. ``is_current`` says whether the process is in the memory's instance."""
         held: Reading | Writing = self._reading[process]
         access = MAY_READ
         if what.region is not None:
@@ -374,13 +394,7 @@ class VerbsMemory:
             access = held.access
         if isinstance(held, Writing) and not held.allowed and self.revocation is Revocation.FLAGS:
             access = NOTHING
-        if held.pair is None:
-            held.pair = self._device.queue_pair(held.domain, self._completions, access)
-        else:
-            held.pair.reset()
-            held.pair.access = access
-        held.pair.connect(what.address)
-        return held.pair.address()
+        return held.connect(what.address, self._completions, access, is_current)
 
     def _change(self, process: int, what: ChangeAccess) -> None:
         part = self._parts[what.region]
@@ -396,7 +410,7 @@ class VerbsMemory:
         """Return a register's value.
 
         If the register is torn (its checksums do not match), revoke all writers, read it again, and then restore their
-        permission under new keys.
+        permission as new grants.
         """
         part = self._parts[what.region]
         memory = memoryview(part.memory.bytes)
@@ -424,8 +438,9 @@ class VerbsMemory:
         Raises:
             Forgotten: the process has regained and lost the permission since, so that copy is gone.
         """
-        layout, (key, left) = self._parts[what.region].layout, self._writing[process, what.region].left
-        if not left or key != what.key or not 0 <= what.register < layout.registers or isinstance(layout, Committed):
+        layout, (grant, left) = self._parts[what.region].layout, self._writing[process, what.region].left
+        is_kept = bool(left) and grant == what.grant and 0 <= what.register < layout.registers
+        if not is_kept or isinstance(layout, Committed):
             raise Forgotten(
                 "whether a write took effect can no longer be determined: its permission was revoked too long ago"
             )

@@ -172,7 +172,8 @@ class CommittedOperations:
                 if not (yield from exchange.get(side, word, WORD_BYTES)):
                     raise
                 held = int.from_bytes(exchange.got(WORD_BYTES), "little")
-                if held == mine and (which is not None or (right == "write" and side.keys.write == unknown.key)):
+                may_still_write = right == "write" and side.keys.write_grant == unknown.grant
+                if held == mine and (which is not None or may_still_write):
                     # Our word is in place; if it is inline, another process may have written it, with the same effect.
                     return expected
                 if held != expected or inline_value(expected) not in (None, TORN):

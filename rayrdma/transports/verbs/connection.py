@@ -96,7 +96,7 @@ class VerbsConnection(VerbsExchange):
         self.begin(self._prepare())
 
     def _prepare(self) -> Steps:
-        """Fetch the keys, and reconnect failed or abandoned queue pairs. A new operation may interrupt this."""
+        """Fetch the keys, and reconnect the queue pairs that need it. A new operation may interrupt this."""
         yield from self.ask(Learn())
         for line in self._lines:
             if line.broken and line.pair is not None:
@@ -153,3 +153,7 @@ class VerbsConnection(VerbsExchange):
         if isinstance(operations := self._operations[operation.region], SpilledOperations):
             operations.forget_heap()
         yield from self.ask(ChangeAccess(operation.region, sorted(new.read), sorted(new.write), sorted(new.readwrite)))
+        # A new grant may need a new connection. Make it now, so that the writes that follow need no agent.
+        side = self._sides[operation.region]
+        if side.keys.write and side.line.broken:
+            yield from self.connect(side.line)

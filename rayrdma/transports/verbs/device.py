@@ -342,6 +342,8 @@ class Registration:
 
     Attributes:
         key: the key that a peer needs to access the buffer (rkey).
+        grant: a random number that identifies this registration. The key cannot, because a driver may reuse it. Nor
+            could a counter, because it restarts with the agent.
         local_key: the key by which local work requests refer to the buffer (lkey).
 
     Raises:
@@ -359,10 +361,11 @@ class Registration:
                 "raise the limit with ulimit -l unlimited, or as memlock in /etc/security/limits.conf"
             ) from error
         self.key: int = self._registration.rkey
+        self.grant = 1 + secrets.randbits(62)
         self.local_key: int = self._registration.lkey
 
     def close(self) -> None:
-        """Deregister the buffer. When this returns, the key is invalid and no operation in flight can still use it.
+        """Deregister the buffer. When this returns, no operation in flight can still access it.
 
         A device must not report a deregistration as complete while it is still accessing the region (IBTA 1.4, 10.6.6).
         """
@@ -427,12 +430,13 @@ class QueuePair:
     """One end of a reliable RDMA connection.
 
     Attributes:
+        domain: its protection domain.
         access: the access flags that say what the peer may do through this queue pair.
     """
 
     def __init__(self, device: Device, domain: Any, completions: Completions, access: int) -> None:
         self._device = device
-        self.access = access
+        self.domain, self.access = domain, access
         capabilities = QPCap(max_send_wr=_SEND_QUEUE_DEPTH, max_recv_wr=1, max_send_sge=1, max_recv_sge=1)
         wanted = QPInitAttr(
             qp_type=_e.IBV_QPT_RC, scq=completions.queue, rcq=completions.queue, cap=capabilities, sq_sig_all=0

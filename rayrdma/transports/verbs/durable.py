@@ -1,13 +1,15 @@
 """A memory for replicated actors: it outlives its agent, grows on request, and admits processes as they connect.
 
-Its processes can crash, but they are not Byzantine. They therefore share protection domains and the registrations for
-reading the large regions, each of which would otherwise count against the limit on locked memory once per process.
+Its processes can crash, but they are not Byzantine. They therefore share one protection domain for reading, and the
+registrations of the large regions, each of which would otherwise count against the limit on locked memory once per
+process. Their queue pairs for reading cannot be retired, so `_give` and `_grow` each keep a reused key harmless.
 """
 
 from __future__ import annotations
 
 import contextlib
 import math
+import mmap
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -21,8 +23,8 @@ from .files import RegionFile
 from .handshake import Grow, HandshakeReply, HandshakeRequest, Recall
 from .layout import Spilled, layout_of
 
-UNKNOWN_KEY = -1
-"""Stands for the key that a writer had from the previous agent."""
+UNKNOWN_GRANT = -1
+"""Stands for the grant that a writer had from the previous agent."""
 
 
 class DurableMemory(VerbsMemory):
@@ -39,6 +41,7 @@ class DurableMemory(VerbsMemory):
         super().__init__(device, None, regions, {}, n=n)
         self._instance, self._reading_domain = 0, device.domain()
         self._shared: dict[str, Registration] = {}
+        self._outgrown: list[DeviceMemory] = []
         self._inherited = {name: part.permission.writers for name, part in self._parts.items()}
 
     @property
@@ -61,11 +64,11 @@ class DurableMemory(VerbsMemory):
 
     def _admit(self, process: int) -> None:
         if process not in self._reading:
-            domain, self._reading[process] = self._device.domain(), Reading(self._reading_domain)
+            self._reading[process] = Reading(self._device, self._reading_domain)
             for name, part in self._parts.items():
-                writing = self._writing[process, name] = Writing(domain, part.access)
+                writing = self._writing[process, name] = Writing(self._device, part.access)
                 if process in self._inherited[name] and process in part.permission.writers:
-                    writing.left = UNKNOWN_KEY, part.records()
+                    writing.left = UNKNOWN_GRANT, part.records()
             self._processes.append(process)
         # An earlier registration may have failed.
         for name, part in self._parts.items():
@@ -77,11 +80,15 @@ class DurableMemory(VerbsMemory):
     def _give(self, name: str, new: Permission) -> None:
         self._files[name].write_permission(new)
         self._inherited[name] &= new.writers
+        for process, reading in self._reading.items():
+            # Its key may recur in another process's registration of this region. A read that times out is retried.
+            if name in reading.registrations and process not in new.readers:
+                reading.drop_pair()
         super()._give(name, new)
 
     def _recall(self, process: int, what: Recall) -> bytes | None:
-        if self._writing[process, what.region].left[0] == UNKNOWN_KEY:  # nobody else has written since the restart
-            what = Recall(what.region, what.register, UNKNOWN_KEY)
+        if self._writing[process, what.region].left[0] == UNKNOWN_GRANT:  # nobody else has written since the restart
+            what = Recall(what.region, what.register, UNKNOWN_GRANT)
         return super()._recall(process, what)
 
     def _reply(self, process: int, request: HandshakeRequest) -> HandshakeReply:
@@ -112,6 +119,9 @@ class DurableMemory(VerbsMemory):
         for old in self._shared[name], writing.registration:
             assert old is not None
             old.close()
+        # Readers still have the old address and key. If another mapping got both, they would read the wrong bytes.
+        self._outgrown.append(part.memory)
+        part.memory.bytes.madvise(mmap.MADV_DONTNEED)  # keep only the addresses; the pages belong to the file
         part.memory, self._shared[name], writing.registration = memory, for_reading, for_writing
         for reading in self._reading.values():
             reading.registrations[name] = for_reading
@@ -119,3 +129,4 @@ class DurableMemory(VerbsMemory):
     def close(self) -> None:
         super().close()
         self._reading_domain.close()
+        self._outgrown.clear()

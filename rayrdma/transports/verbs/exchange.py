@@ -151,6 +151,8 @@ class VerbsExchange:
         self._known = reply.instance
         for name, keys in reply.keys.items():
             self._sides[name].take(keys)
+        for region in reply.retired:
+            (self.reading if region is None else self._sides[region].line).broken = True
         return reply
 
     @property
@@ -182,7 +184,7 @@ class VerbsExchange:
         self.port.post(self, line.post, requests)
 
     def ready(self, line: Line, side: Side, right: str) -> Generator[None, Any, int]:
-        """Fetch a remote key and connect the queue pair, if necessary. Return the key, or 0 without permission.
+        """Fetch a remote key and connect the queue pair, if necessary. Return the grant, or 0 without permission.
 
         Args:
             right: the permission that the key is for: "read", "write" or "swap".
@@ -191,7 +193,7 @@ class VerbsExchange:
             yield from self.ask(Learn())  # another process may have granted us the permission
         if line.broken and getattr(side.keys, right):
             yield from self.connect(line)
-        return getattr(side.keys, right) if self.current else 0
+        return side.keys.grant(right) if self.current else 0
 
     def carry_out(
         self,
@@ -208,21 +210,21 @@ class VerbsExchange:
             right: the permission that is needed: "read", "write" or "swap".
             make: builds the list of work requests for a given key.
             outcome: the outcome of an unsuccessful first attempt, if the caller has made one.
-            pinned: whether to return None instead of retrying if the key has changed.
+            pinned: whether to return None instead of retrying if the grant has changed.
 
         Raises:
             OutcomeUnknown: the device cannot say whether the requests took effect. The queue pair has been reconnected,
                 and nothing is in flight.
         """
-        first = key = getattr(side.keys, right)
+        first = grant = side.keys.grant(right)
         while True:
             if outcome is None:
-                key = yield from self.ready(line, side, right)
-                if not key:
+                grant = yield from self.ready(line, side, right)
+                if not grant:
                     return REFUSED
-                if pinned and first not in (0, key):
+                if pinned and first not in (0, grant):
                     return None
-                self.hand_over(line, make(key))
+                self.hand_over(line, make(getattr(side.keys, right)))
                 outcome = yield
             if outcome == DONE:
                 return DONE
@@ -230,11 +232,11 @@ class VerbsExchange:
             if outcome == REFUSED:
                 self.refused += 1
                 yield from self.connect(line)
-                if getattr(side.keys, right) == key:
+                if side.keys.grant(right) == grant:
                     return REFUSED
             else:
                 yield from self.connect(line)
-                raise OutcomeUnknown(self.port.why, key)
+                raise OutcomeUnknown(self.port.why, grant)
             outcome = None
 
     def get(self, side: Side, offset: int, length: int, outcome: int | None = None) -> Generator[None, Any, bool]:

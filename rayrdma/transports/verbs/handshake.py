@@ -22,7 +22,7 @@ from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import ENCODE, MALFORMED_DATA_ERRORS
 from rayrdma.transports.sockets import connect, listen
 
-VERSION = 1
+VERSION = 2
 REQUEST_BYTES = 1 << 20
 _CONNECTION_TIMEOUT_MS = 3000
 """A TCP connection that makes no progress for this long is dropped. Reconnection attempts use the same fixed timeout,
@@ -55,6 +55,9 @@ class Keys(msgspec.Struct, frozen=True, array_like=True):
     ``base`` is the region's address on the memory's side. ``slots`` maps each register whose word points to one of the
     process's two slots to that slot's index. It includes slots that an earlier incarnation of the process committed.
     ``size`` is the region's current size in bytes.
+
+    ``read_grant`` and ``write_grant`` are the numbers of the grants that the keys belong to, or 0. Only they show
+    whether a permission has lasted, because a later grant may have the same key.
     """
 
     base: int
@@ -62,11 +65,19 @@ class Keys(msgspec.Struct, frozen=True, array_like=True):
     write: int
     slots: dict[int, int] = {}
     size: int = 0
+    read_grant: int = 0
+    write_grant: int = 0
 
     @property
     def swap(self) -> int:
         """The key for compare-and-swap, or 0 unless the process may both read and write."""
         return self.write if self.read else 0
+
+    def grant(self, right: str) -> int:
+        """Return the number of the grant for "read", "write" or "swap", or 0 without that permission."""
+        if not getattr(self, right):
+            return 0
+        return self.read_grant if right == "read" else self.write_grant
 
 
 class Learn(msgspec.Struct, frozen=True, tag=True, array_like=True):
@@ -100,14 +111,14 @@ class Settle(msgspec.Struct, frozen=True, tag=True, array_like=True):
 
 
 class Recall(msgspec.Struct, frozen=True, tag=True, array_like=True):
-    """A request for the bytes that a register held at the moment when the sender's ``key`` was revoked.
+    """A request for the bytes that a register held at the moment when the sender's ``grant`` ended.
 
     They show whether a write with an unknown outcome took effect.
     """
 
     region: str
     register: int
-    key: int
+    grant: int
 
 
 class Grow(msgspec.Struct, frozen=True, tag=True, array_like=True):
@@ -135,6 +146,7 @@ class HandshakeReply(msgspec.Struct, frozen=True, array_like=True):
 
     ``instance`` is the memory's current instance. ``keys`` holds the requester's keys in that instance, for all regions
     or for the one that the request named. If ``problem`` is not empty, it says why the request was rejected.
+    ``retired`` lists the queue pairs that must be reconnected before they can use these keys, named as in `Connect`.
     """
 
     number: int
@@ -143,6 +155,7 @@ class HandshakeReply(msgspec.Struct, frozen=True, array_like=True):
     address: Address | None = None
     value: bytes | None = None
     problem: str = ""
+    retired: list[str | None] = []
 
 
 _decode_request = msgspec.msgpack.Decoder(HandshakeRequest).decode

@@ -104,18 +104,17 @@ class InPlaceOperations:
         local, offset = exchange.local(0, length), register * self._layout.stride
         key = side.keys.write
         if key and not line.broken:
-            return exchange.attempt(
-                line, side.put(local, offset, key), partial(self._written, register, record, local, offset, key)
-            )
+            written = partial(self._written, register, record, local, offset, side.keys.write_grant)
+            return exchange.attempt(line, side.put(local, offset, key), written)
         return exchange.begin(self._write(register, [record], self._make(local, offset), 0, None))
 
     def _make(self, local: LocalRange, offset: int) -> Make:
         return lambda key: self._side.put(local, offset, key)
 
-    def _written(self, register: int, record: bytes, local: LocalRange, offset: int, key: int, outcome: int) -> Any:
+    def _written(self, register: int, record: bytes, local: LocalRange, offset: int, grant: int, outcome: int) -> Any:
         if outcome == DONE:
             return ACK
-        return self._exchange.begin(self._write(register, [record], self._make(local, offset), key, outcome))
+        return self._exchange.begin(self._write(register, [record], self._make(local, offset), grant, outcome))
 
     def write_range(self, first: int, values: Sequence[bytes]) -> Generator[None, Any, Outcome]:
         """Write consecutive registers with lists of WRITEs, each of which holds as many records as fit in a packet.
@@ -139,33 +138,32 @@ class InPlaceOperations:
         return ACK
 
     def _write(
-        self, first: int, records: Sequence[bytes], make: Make, key: int, outcome: int | None
+        self, first: int, records: Sequence[bytes], make: Make, grant: int, outcome: int | None
     ) -> Generator[None, Any, Outcome]:
         """Write records, retrying until the write is known to have taken effect (ACK) or to be forbidden (NAK).
 
         Args:
             first, records: the first register and the records that the work requests from ``make`` write.
-            key, outcome: the key and the outcome of a failed first attempt. ``outcome`` is None if there was none.
+            grant, outcome: the grant and the outcome of a failed first attempt. ``outcome`` is None if there was none.
         """
         exchange, side = self._exchange, self._side
         while True:
-            if outcome is None and not (key := (yield from exchange.ready(side.line, side, "write"))):
+            if outcome is None and not (grant := (yield from exchange.ready(side.line, side, "write"))):
                 return NAK
-            done, doubtful = yield from self._put(make, key, outcome)
-            if done == DONE or (doubtful and (yield from self._stood(first, records, key))):
+            done, doubtful = yield from self._put(make, grant, outcome)
+            if done == DONE or (doubtful and (yield from self._stood(first, records, grant))):
                 return ACK
             if done == REFUSED:
                 return NAK
             outcome = None
 
-    def _put(self, make: Make, key: int, outcome: int | None = None) -> Generator[None, Any, tuple[int | None, bool]]:
-        """Post a WRITE, and retry it only while the process's key is still ``key``.
+    def _put(self, make: Make, grant: int, outcome: int | None = None) -> Generator[None, Any, tuple[int | None, bool]]:
+        """Post a WRITE, and retry it only while ``grant`` lasts.
 
-        While the key is unchanged, no other process can have written, so repeating a write that may have taken effect
-        is safe.
+        While it lasts, no other process can have written, so repeating a write that may have taken effect is safe.
 
         Returns:
-            The outcome, which is `DONE`, `REFUSED`, or None if the key has changed; and whether an attempt with an
+            The outcome, which is `DONE`, `REFUSED`, or None if the grant has ended; and whether an attempt with an
             unknown outcome may have taken effect.
         """
         side, doubtful = self._side, False
@@ -174,21 +172,21 @@ class InPlaceOperations:
                 done = yield from self._exchange.carry_out(side.line, side, "write", make, outcome, pinned=True)
             except OutcomeUnknown:
                 outcome, doubtful = None, True
-                if side.keys.write != key:
+                if side.keys.write_grant != grant:
                     return None, True
             else:
                 return done, doubtful
 
-    def _stood(self, first: int, records: Sequence[bytes], key: int) -> Generator[None, Any, bool]:
-        """Return whether the registers held exactly these records at the moment when ``key`` was revoked."""
+    def _stood(self, first: int, records: Sequence[bytes], grant: int) -> Generator[None, Any, bool]:
+        """Return whether the registers held exactly these records at the moment when ``grant`` ended."""
         for register, record in enumerate(records, first):
-            if (yield from self._left(register, key)) != record:
+            if (yield from self._left(register, grant)) != record:
                 return False
         return True
 
-    def _left(self, register: int, key: int) -> Generator[None, Any, bytes | None]:
-        """Ask the agent for the record that a register held when ``key`` was revoked, before others could write."""
-        reply = yield from self._exchange.ask(Recall(self._side.region.name, register, key))
+    def _left(self, register: int, grant: int) -> Generator[None, Any, bytes | None]:
+        """Ask the agent for the record that a register held when ``grant`` ended, before others could write."""
+        reply = yield from self._exchange.ask(Recall(self._side.region.name, register, grant))
         return reply.value
 
     def compare_and_swap(self, register: int, expected: Any, new: Any) -> Any | Pending:
@@ -196,26 +194,25 @@ class InPlaceOperations:
         return self._exchange.begin(self._compare_and_swap(register, expected, self._side.region.encode(new)))
 
     def _compare_and_swap(self, register: int, expected: Any, data: bytes) -> Steps:
-        """Read, compare and write under one key. That is atomic: no other process can write while the key is valid."""
+        """Read, compare and write under one grant. That is atomic: no other process can write while it lasts."""
         exchange, side, layout = self._exchange, self._side, self._layout
         while True:
-            key = yield from exchange.ready(side.line, side, "swap")
-            if not key:
+            grant = yield from exchange.ready(side.line, side, "swap")
+            if not grant:
                 return NAK
             held = side.region.value_of((yield from self.look(register)))
             if held is NAK:
                 return NAK
-            if side.keys.write != key:
+            if side.keys.write_grant != grant:
                 continue
             if held == expected:
                 record, offset = self._record(data), register * layout.stride
             else:
-                # Nothing to change, but write the region's spare word to prove that the key stayed valid during the
-                # read.
+                # Nothing to change, but write the region's spare word to prove that the grant outlasted the read.
                 record, offset = bytes(WORD_BYTES), layout.spare
             exchange.bytes[: len(record)] = record
-            done, doubtful = yield from self._put(self._make(exchange.local(0, len(record)), offset), key)
-            if done == DONE or (doubtful and held == expected and (yield from self._left(register, key)) == record):
+            done, doubtful = yield from self._put(self._make(exchange.local(0, len(record)), offset), grant)
+            if done == DONE or (doubtful and held == expected and (yield from self._left(register, grant)) == record):
                 return held
             if done == REFUSED:
                 return NAK

@@ -4,7 +4,7 @@ A work completion's status is interpreted as follows:
 
 - SUCCESS: the operation has taken effect.
 - REM_ACCESS_ERR or REM_INV_REQ_ERR: the memory's device rejected the operation, which had no effect. The memory's agent
-  then says whether the process lacks permission (NAK) or used an outdated key (retry with the new one). The later
+  then says whether the process lacks permission (NAK) or has a newer grant (retry under that one). The later
   requests in the same list report WR_FLUSH_ERR, which means that they were never started.
 - Anything else, such as RETRY_EXC_ERR or a WR_FLUSH_ERR without an earlier error: the outcome is unknown, so it is
   neither ACK nor NAK. If the memory is dead, the operation stays pending forever. If its agent responds again, the
@@ -45,11 +45,11 @@ _OUTCOMES = {SUCCESS: DONE} | dict.fromkeys(DENIED, REFUSED)
 
 
 class OutcomeUnknown(Exception):
-    """It is unknown whether an operation took effect. ``key`` is the remote key that it was posted with."""
+    """It is unknown whether an operation took effect. ``grant`` is the number of the grant that it was posted under."""
 
-    def __init__(self, why: str, key: int = 0) -> None:
+    def __init__(self, why: str, grant: int = 0) -> None:
         super().__init__(why)
-        self.key = key
+        self.grant = grant
 
 
 class Owner(Protocol):

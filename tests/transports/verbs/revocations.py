@@ -62,7 +62,7 @@ class Unreliable(QueuePair):
 
     def __init__(self, device: Device, domain: Any, completions: Completions, access: int) -> None:
         self._device = device
-        self.access = access
+        self.domain, self.access = domain, access
         capabilities = QPCap(max_send_wr=4 * LIST, max_recv_wr=1, max_send_sge=1, max_recv_sge=1)
         wanted = QPInitAttr(qp_type=e.IBV_QPT_UC, scq=completions.queue, rcq=completions.queue, cap=capabilities)
         self._pair = QP(domain, wanted, device._attributes(access))
@@ -161,6 +161,7 @@ class Taker:
         for writing, peer in zip(self._writing, peers, strict=True):
             flags = MAY_WRITE if writing.allowed or revocation is Revocation.REGISTRATION else NOTHING
             writing.pair = pair = Unreliable(self._device, writing.domain, self._memory._completions, flags)
+            writing.retire = lambda: None  # one connection serves all grants: deregistration alone is on trial
             pair.connect(peer)
             pair.allow(flags)  # pyverbs leaves the flags out when it initialises an unreliable one
         self._writer.call(Writer.connect, [writing.pair.address() for writing in self._writing if writing.pair])

@@ -12,7 +12,7 @@ import os
 import sys
 import tempfile
 import threading
-from collections import deque
+from collections import defaultdict, deque
 from importlib.machinery import ModuleSpec
 from itertools import count
 from types import ModuleType, SimpleNamespace
@@ -37,13 +37,17 @@ NEEDS = {
     IBV_WR_RDMA_READ: IBV_ACCESS_REMOTE_READ,
     IBV_WR_ATOMIC_CMP_AND_SWP: IBV_ACCESS_REMOTE_ATOMIC,
 }
+PAGE_BYTES = 4096
 TRIES = 100
 """Polls, of anybody, until an operation that is not answered has ended."""
 
 _lock = threading.RLock()
 _numbers = count(17)
+domains: set[PD] = set()
 _pairs: dict[int, QP] = {}
 _registered: dict[int, MR] = {}
+_free_keys: defaultdict[int, list[int]] = defaultdict(list)
+"""The keys of closed registrations, by size class. As in Linux's mlx5 driver, the last one is handed out first."""
 
 
 class PyverbsError(Exception):
@@ -82,22 +86,28 @@ def get_device_list() -> list[Any]:
 
 class PD:
     def __init__(self, context: Context) -> None:
-        pass
+        domains.add(self)
 
     def close(self) -> None:
-        pass
+        domains.discard(self)
 
 
 class MR:
     def __init__(self, domain: PD, length: int, access: int, address: int) -> None:
+        assert domain in domains
         self.domain, self.access = domain, access
         self.begin, self.end = address, address + length
-        self.rkey = self.lkey = next(_numbers)
-        _registered[self.rkey] = self
+        self.pages = -(-length // PAGE_BYTES)
+        self._free_keys = _free_keys[max(2, (self.pages - 1).bit_length())]
+        with _lock:
+            self.rkey = self.lkey = self._free_keys.pop() if self._free_keys else next(_numbers)
+            _registered[self.rkey] = self
 
     def close(self) -> None:
         with _lock:
-            _registered.pop(self.rkey, None)
+            if _registered.get(self.rkey) is self:
+                del _registered[self.rkey]
+                self._free_keys.append(self.rkey)
 
 
 class CompChannel:
@@ -137,6 +147,7 @@ class CQ:
 
 class QP:
     def __init__(self, domain: PD, wanted: Any, attributes: Any) -> None:
+        assert domain in domains
         self.domain, self._ended = domain, wanted.scq.ended
         self.qp_num = next(_numbers)
         self.access = attributes.qp_access_flags

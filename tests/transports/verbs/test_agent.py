@@ -195,7 +195,7 @@ def test_a_request_that_comes_twice_is_carried_out_once(four: Together, liar: Li
         assert liar.reply() == first
     assert four.memory._parts["slots"].permission == exclusive_writer(1, PROCESSES)
     assert four.operate(1, write("slots", 0, "mine")) is ACK
-    assert liar.ask(mine).keys["slots"].write not in (0, first.keys["slots"].write)
+    assert liar.ask(mine).keys["slots"].write_grant not in (0, first.keys["slots"].write_grant)
     assert four.operate(1, write("slots", 0, "no more")) is NAK
 
 

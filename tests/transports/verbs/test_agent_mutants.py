@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 from rayrdma.model.outcomes import ACK
-from rayrdma.transports.verbs.agent import Revocation, VerbsMemory
+from rayrdma.transports.verbs.agent import Revocation, VerbsMemory, Writing
 from rayrdma.transports.verbs.device import GET, PUT
+from rayrdma.transports.verbs.endpoint import Endpoint
 from rayrdma.transports.verbs.handshake import ChangeAccess, HandshakeServer
 from tests.transports.verbs import test_agent as agent
 from tests.transports.verbs import test_doubt as doubt
@@ -25,8 +26,13 @@ GAINS_FIRST = """old, part.permission = part.permission, new
     for process in new.writers:
         if not self._writing[process, name].allowed:
             self._allow(self._writing[process, name], part.memory)"""
-OF_READS, OF_WRITES = "Reading(device.domain())", "Writing(device.domain(),"
+OF_READS, OF_WRITES = "Reading(device)", "super().__init__(device)"
 ONE = "device.__dict__.setdefault('one', device.domain())"
+NEVER_RETIRED = Endpoint.retire, "self._domain = None", "pass"
+"""A domain that is shared cannot be given up."""
+OF_ITS_READS = """self._stale: list[Writing] = []
+    for (process, _), writing in self._writing.items():
+        writing._domain = self._reading[process].domain"""
 LOOKED_TWICE = """self._revoke(writing, part)
     value = part.layout.look(memory, what.register)"""
 
@@ -47,7 +53,7 @@ MISTAKES = [
             [(Memory._revoke, "self._set_flags(writing, NOTHING)", "pass")],
             revoked, "in place", how=FLAGS),
     Mistake("the registration of who loses stays",
-            [(Memory._revoke, "writing.registration.close()", f"{KEEP}(writing.registration)")],
+            [(Writing.end_grant, "self.registration.close()", f"{KEEP}(self.registration)")],
             stale, PUT, how=REGISTRATION),
     Mistake("the one gains before the other has lost",
             [(Memory._give, "old, part.permission = part.permission, new", GAINS_FIRST)],
@@ -60,20 +66,20 @@ MISTAKES = [
             [(Memory._give, "reading.registrations.pop(name).close()", f"{KEEP}(reading.registrations.pop(name))")],
             keys.test_whoever_loses_the_right_to_read_is_refused_by_the_device),
     Mistake("the key that was lost comes back with the permission",
-            [(Memory._renew, "if writing.registration is not None:", "if False:")],
+            [(Memory._renew, "writing.end_grant()", "pass")],
             stale, PUT, how=FLAGS),
     Mistake("who was stopped for a moment has its old key, until that goes",
             [(Memory._allow, "self._renew()", "pass")],
             cleared, "in place", how=FLAGS),
     # Protection domains and flags
     Mistake("all reads are in one protection domain",
-            [(Memory.__init__, OF_READS, f"Reading({ONE})")],
+            [(Memory.__init__, OF_READS, f"Reading(device, {ONE})"), NEVER_RETIRED],
             stolen, "open", GET),
     Mistake("all writes are in one protection domain",
-            [(Memory.__init__, OF_WRITES, f"Writing({ONE},")],
+            [(Writing.__init__, OF_WRITES, f"Endpoint.__init__(self, device, {ONE})"), NEVER_RETIRED],
             stolen, "open", PUT),
     Mistake("the writes of a process are in one protection domain",
-            [(Memory.__init__, OF_WRITES, "Writing(self._reading[process].domain,")],
+            [(Memory.__init__, "self._stale: list[Writing] = []", OF_ITS_READS), NEVER_RETIRED],
             revoked, "committed", how=FLAGS),
     Mistake("what is for reading can be written",
             [(Memory._connect, "access = MAY_READ", "access = MAY_READ | MAY_WRITE"),
@@ -85,17 +91,18 @@ MISTAKES = [
              (Memory._allow, "(writing, writing.access", "(writing, MAY_READ | writing.access")],
             keys.test_nothing_is_read_through_the_queue_pair_for_writes),
     Mistake("a queue pair is connected once and for all",
-            [(Memory._connect, "held.pair.reset()", "return held.pair.address()")],
+            [(Endpoint.connect, "if self.is_retired or not has_current_keys:", "if False:"),
+             (Endpoint.connect, "self.pair.reset()", "return self.pair.address()")],
             moments.test_with_a_permission_that_went_and_came_back_one_writes_on, "in place"),
     # Instances
     Mistake("a new instance has the old keys",
-            [(Memory.reset, "self._give(name, Permission())", "pass")],
+            [(Memory.reset, "self._give(name, Permission())", "pass"), (Memory.reset, "reading.retire()", "pass")],
             over, "open", PUT),
     Mistake("a new instance has the old values",
             [(Memory.reset, "part.memory.bytes[:] = bytes(part.memory.size)", "pass")],
             over, "open", GET),
     Mistake("whoever asks in another instance is served",
-            [(Memory._reply, "if request.instance != self._instance:", "if False:")],
+            [(Memory._reply, "if not is_current:", "if False:")],
             other_instance),
     Mistake("whoever asks in another instance gets the keys of this one",
             [(Memory._tell, "if request.instance == self._instance:", "if True:")],
@@ -133,17 +140,17 @@ MISTAKES = [
             moments.test_the_slot_that_is_valid_is_never_filled, 1, moments.retold),
     # What a register held
     Mistake("what a register held at a revocation is forgotten",
-            [(Memory._revoke, "writing.left = key, part.records()", "pass")],
+            [(Memory._revoke, "writing.left = grant, part.records()", "pass")],
             in_doubt, "GOES", True, ACK, "mine"),
     Mistake("what a register held is kept before the revocation is done",
             [(Memory._revoke, "writing.allowed = False", "writing.allowed, then = False, bytes(part.memory.bytes)"),
-             (Memory._revoke, "key, part.records()", "key, then")],
+             (Memory._revoke, "grant, part.records()", "grant, then")],
             moments.test_what_landed_before_the_revocation_is_remembered),
     Mistake("what a register holds now is told for what it held",
             [(Memory._recall, "memoryview(left)", "memoryview(self._parts[what.region].memory.bytes)")],
             in_doubt, "OVERWRITTEN", True, ACK, "theirs"),
     Mistake("what a register held at another time is told",
-            [(Memory._recall, "key != what.key or ", "")],
+            [(Memory._recall, "grant == what.grant and ", "")],
             in_doubt, "RETURNS_TWICE", True, doubt.LOST, "theirs"),
     # What a register holds
     Mistake("a register is cleared while others write",

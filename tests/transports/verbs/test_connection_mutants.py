@@ -23,10 +23,10 @@ pytestmark = pytest.mark.verbs
 
 FIRST = "first, long"
 OUTCOME = "_OUTCOMES.get(found.status, UNKNOWN)"
-WAS_OURS = "(doubtful and (yield from self._stood(first, records, key)))"
-SWAP_WAS_OURS = "(doubtful and held == expected and (yield from self._left(register, key)) == record)"
+WAS_OURS = "(doubtful and (yield from self._stood(first, records, grant)))"
+SWAP_WAS_OURS = "(doubtful and held == expected and (yield from self._left(register, grant)) == record)"
 LIST = "(request(PUT, local, signalled=False, then=swap), swap)"
-BY_ITSELF = ' and (which is not None or (right == "write" and side.keys.write == unknown.key))'
+BY_ITSELF = " and (which is not None or may_still_write)"
 UNTOLD = "if held != expected or inline_value(expected) not in (None, TORN):"
 
 returns = moments.test_with_a_permission_that_went_and_came_back_one_writes_on
@@ -48,7 +48,7 @@ MISTAKES = [
             [(Port.collect, OUTCOME, "_OUTCOMES.get(found.status, REFUSED)")],
             written, "GOES", True, ACK, "mine"),
     Mistake("a refusal is a NAK, whatever the agent says",
-            [(VerbsExchange.carry_out, "if getattr(side.keys, right) == key:", "if True:")],
+            [(VerbsExchange.carry_out, "if side.keys.grant(right) == grant:", "if True:")],
             returns, "in place"),
     Mistake("a refusal is not counted",
             [(VerbsExchange.carry_out, "self.refused += 1", "pass")],
@@ -87,10 +87,10 @@ MISTAKES = [
             moments.test_what_was_under_way_has_ended_with_its_instance),
     # In doubt, in place
     Mistake("what is in doubt is done once more, whatever the key",
-            [(VerbsExchange.carry_out, "raise OutcomeUnknown(self.port.why, key)", "pass")],
+            [(VerbsExchange.carry_out, "raise OutcomeUnknown(self.port.why, grant)", "pass")],
             written, "OVERWRITTEN_RETURNS", True, ACK, "theirs"),
     Mistake("a write in doubt is done once more under a new key",
-            [(InPlaceOperations._put, "if side.keys.write != key:", "if False:")],
+            [(InPlaceOperations._put, "if side.keys.write_grant != grant:", "if False:")],
             written, "OVERWRITTEN_RETURNS", True, ACK, "theirs"),
     Mistake("a write in doubt was done",
             [(InPlaceOperations, WAS_OURS, "doubtful")],
@@ -105,7 +105,7 @@ MISTAKES = [
             [(InPlaceOperations, SWAP_WAS_OURS, "False")],
             swapped, "GOES", True, "first", "mine"),
     Mistake("a swap reads under one key and writes under another",
-            [(VerbsExchange.carry_out, "if pinned and first not in (0, key):", "if False:")],
+            [(VerbsExchange.carry_out, "if pinned and first not in (0, grant):", "if False:")],
             moments.test_a_swap_in_place_is_done_under_one_key),
     Mistake("a swap that fails does not ask whether it may",
             [(InPlaceOperations, "record, offset = bytes(WORD_BYTES), layout.spare", "return held")],
@@ -121,7 +121,7 @@ MISTAKES = [
             [(CommittedOperations, BY_ITSELF, "")],
             commit, None, swap("committed", 0, None, 2), STAYS, True, LOST, 2),
     Mistake("a small value that is there is ours, even if we may not write",
-            [(CommittedOperations, " and side.keys.write == unknown.key", "")],
+            [(CommittedOperations, " and side.keys.write_grant == unknown.grant", "")],
             commit, FIRST, write("committed", 0, 2), TAKE_AWAY, True, LOST, 2),
     Mistake("a small value that is there was always there",
             [(CommittedOperations, UNTOLD, "if held != expected:")],
@@ -170,7 +170,7 @@ MISTAKES = [
 HARMLESS = [
     # What it had written with an earlier key has another number.
     Mistake("a swap in doubt is told by the key that it had before it read",
-            [(InPlaceOperations._compare_and_swap, "if side.keys.write != key:", "if False:")],
+            [(InPlaceOperations._compare_and_swap, "if side.keys.write_grant != grant:", "if False:")],
             moments.test_a_swap_in_doubt_is_told_by_the_key_that_it_was_posted_with),
     # Its idle slot is nobody's but its own, and a swap that expects a word that there is not changes nothing.
     Mistake("a swap that only looks fills its slot",

@@ -149,7 +149,7 @@ def test_a_write_with_a_key_from_before_the_revocation_is_refused(four: Together
     assert four.connections[0].side("slots").keys.write == 0
     assert four.operate(1, read("slots")) == "mine"
     assert four.operate(0, take("slots", 0)) is None
-    assert four.connections[0].side("slots").keys.write not in (0, keys.write), "each time another key"
+    assert four.connections[0].side("slots").keys.write_grant not in (0, keys.write_grant), "each time another grant"
 
 
 def test_whoever_loses_the_right_to_read_is_refused_by_the_device(four: Together) -> None:
@@ -164,7 +164,7 @@ def test_whoever_loses_the_right_to_read_is_refused_by_the_device(four: Together
 
 
 def test_what_was_not_revoked_goes_on(four: Together) -> None:
-    """On the same queue pairs as before: nothing had to be connected again."""
+    """On the same queue pairs as before: only p0, which regains a permission, has to connect one again."""
     for process in range(4):
         assert four.operate(process, write("open", 0, process)) is ACK
         assert four.operate(process, read("open")) == process
@@ -176,7 +176,7 @@ def test_what_was_not_revoked_goes_on(four: Together) -> None:
             assert four.operate(process, write("open", 0, process)) is ACK
             assert four.operate(process, read_region("slots"))[0] == 1
             assert four.operate(process, read_region("some"))[0] == process
-    assert [connection.reconnected for connection in four.connections] == before
+    assert [each.reconnected - old for each, old in zip(four.connections, before, strict=True)] == [1, 0, 0, 0]
     assert [connection.refused for connection in four.connections] == [0] * 4
 
 

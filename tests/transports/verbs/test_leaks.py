@@ -95,17 +95,19 @@ def arm(request: pytest.FixtureRequest) -> Iterator[VerbsArm]:
 
 
 def lead(party: Party, term: int) -> Script:
-    """Take over all memories, and write to them until all have refused; how often it has connected anew."""
+    """Take over all memories, and write to them until all have refused; how often that made it connect anew."""
     for memory in range(MEMORIES):
         yield take("slots", party.id, memory)
+    # Who lost its last permission without being refused has connected anew just now.
+    before = [connection.reconnected - connection.refused for connection in party.connections]
     party.ledger.taken[party.id] = term
     held = [*range(MEMORIES)]
     while held:
         for memory in tuple(held):
             if (yield write("slots", party.id, term, memory)) is NAK:
                 held.remove(memory)
-    assert all(connection.refused == connection.reconnected for connection in party.connections)
-    return sum(connection.reconnected for connection in party.connections)
+    assert [connection.reconnected - connection.refused for connection in party.connections] == before
+    return sum(connection.refused for connection in party.connections)
 
 
 def change_leaders(arm: VerbsArm, first: int, last: int) -> int:

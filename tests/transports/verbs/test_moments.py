@@ -17,7 +17,7 @@ from rayrdma.transports.verbs.device import DENIED, PUT, SUCCESS
 from rayrdma.transports.verbs.handshake import Recall
 from tests.transports.parity.party import Op, change, read, read_region, swap, write
 from tests.transports.verbs.test_doubt import LONG, REGIONS, TAKE_AWAY, THEIRS, N, give, in_doubt
-from tests.transports.verbs.together import Together, connected, lose_acknowledgement, post, wait_until
+from tests.transports.verbs.together import Together, connected, lose_acknowledgement, post
 
 pytestmark = pytest.mark.verbs
 
@@ -121,7 +121,7 @@ def test_what_landed_before_the_revocation_is_remembered(two: Together) -> None:
         assert two.operate(1, give(1)) is None
     assert ends == [SUCCESS]
     assert two.operate(1, write("in place", 0, "theirs")) is ACK
-    reply = two.answer(0, connection.begin(connection.ask(Recall("in place", 0, side.keys.write))))
+    reply = two.answer(0, connection.begin(connection.ask(Recall("in place", 0, side.keys.write_grant))))
     assert reply.value == side.layout.record(side.region.encode("late"), 0)
 
 
@@ -295,7 +295,7 @@ def test_whoever_is_ahead_of_the_memory_does_nothing_there(two: Together, region
 
 def test_an_end_from_the_last_instance_is_none_in_this_one(two: Together) -> None:
     """A read was under way; it completes when the next operation has been posted, which is refused."""
-    connection, port, memory = two.connections[0], two.ports[0], two.memory
+    connection, port = two.connections[0], two.ports[0]
     assert two.operate(0, read("in place")) is None
     port.completions.arm()
     assert connection.post(read("in place")) is PENDING
@@ -304,12 +304,11 @@ def test_an_end_from_the_last_instance_is_none_in_this_one(two: Together) -> Non
     two.reset()
     for each in two.connections:
         each.start(two.instance)
-    poll, answered = port._poll, memory._answered[0]
+    poll = port._poll
     with patch.object(port, "_poll", lambda most: poll(1)):
-        assert connection.post(write("in place", 0, "mine")) is PENDING
-        wait_until(lambda: memory._answered[0] is not answered, "the agent's answer")
+        two.answer(0)  # it has its keys and is connected, and has not looked at its completions
         assert two.operate(1, give(1)) is None
-        assert two.answer(0) is NAK
+        assert two.operate(0, write("in place", 0, "mine")) is NAK
     assert two.operate(1, read("in place")) is None
 
 
