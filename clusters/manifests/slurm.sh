@@ -29,11 +29,13 @@ if [[ $RAY_AUTH_MODE == token && -z $RAY_AUTH_TOKEN$RAY_AUTH_TOKEN_PATH ]]; then
 fi
 
 export RAY_core_worker_internal_heartbeat_ms=50 # calls notice a dead process sooner
+# Without RAY_ADDRESS, an experiment or a sweep would start a private Ray on the first node and leave the others idle.
+export RAY_ADDRESS=$head:6379
 # symmetric-run exits with 0 even if Ray fails to start. To detect that, the command first deletes a marker file.
 waiting=$(mktemp) || exit
 trap 'rm -f "$waiting"' EXIT
 srun --export=ALL --cpus-per-task="$SLURM_CPUS_PER_TASK" \
-    ray symmetric-run --address "$head:6379" --min-nodes "$SLURM_JOB_NUM_NODES" \
+    ray symmetric-run --address "$RAY_ADDRESS" --min-nodes "$SLURM_JOB_NUM_NODES" \
     --num-cpus "$SLURM_CPUS_PER_TASK" -- sh -c 'rm "$0" && exec "$@"' "$waiting" "$@" || exit
 if [[ -e $waiting ]]; then
     echo "Ray did not start on $SLURMD_NODENAME, so $1 was not run; the lines above say why" >&2

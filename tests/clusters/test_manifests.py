@@ -135,7 +135,7 @@ printf '%s\\n' "$RAY_AUTH_MODE $RAY_AUTH_TOKEN" "$RAY_core_worker_internal_heart
 [ "$FAILS" ] && exit 0
 while [ "$1" != -- ]; do shift; done; shift; exec "$@"
 """,
-    "python": 'echo "ran $# $1"; exit 3',
+    "python": 'echo "ran $# $1 on $RAY_ADDRESS"; exit 3',
     "getent": '[ "$*" = "ahosts n7" ] && for address in $HERE; do echo "$address STREAM n7"; done',
     "hostname": 'echo "$OWN "',
 }
@@ -172,7 +172,7 @@ def test_slurm_starts_ray_on_each_machine_and_the_command_once(
     assert (done.returncode, done.stderr) == (3, "")
     _, *told = done.stdout.splitlines()
     assert told[: told.index("--")] == ["50", "--export=ALL", "--cpus-per-task=4", *ray]
-    assert told[-1] == "ran 1 my job.py"
+    assert told[-1] == f"ran 1 my job.py on {head}:6379"
 
 
 def test_a_job_of_slurm_requests_all_memory_of_its_nodes() -> None:
