@@ -9,7 +9,7 @@ from typing import Annotated
 import msgspec
 import typer
 
-from rayrdma.cli.options import AsJson
+from rayrdma.cli.options import AsJson, check_output_path
 from rayrdma.cli.output import print_command_result, progress_reporter
 from rayrdma.doctor import examine, show_findings
 from rayrdma.laboratory.bench.terminal import show_bench
@@ -29,7 +29,11 @@ def bench(
     ] = "any",
     as_json: AsJson = False,
     report: Annotated[
-        Path | None, typer.Option(help=f"Write the results to this JSON file. The default for verbs is {VERBS_REPORT}.")
+        Path | None,
+        typer.Option(
+            help=f"Write the results to this JSON file. The default for verbs is {VERBS_REPORT}.",
+            callback=check_output_path,
+        ),
     ] = None,
 ) -> int:
     """Benchmark this host, and show each cost next to a baseline measured in the same run."""

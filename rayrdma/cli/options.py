@@ -10,11 +10,18 @@ import typer
 
 from rayrdma.cli.output import warnings_as_lines
 from rayrdma.clusters.topology import Topology, is_graph_path, make_topology
+from rayrdma.laboratory.results.folder import local_output_path
 from rayrdma.model.errors import UsageError
+
+
+def check_output_path(path: Path | None) -> Path | None:
+    """Refuse a URI before the command starts its work. This is the callback of each parameter that names an output."""
+    return None if path is None else local_output_path(path)
+
 
 AsJson = Annotated[bool, typer.Option("--json", help="Print one JSON object instead of the summary.")]
 Address = Annotated[str | None, typer.Option(help="Address of a running Ray cluster, for --engine ray.")]
-Out = Annotated[Path, typer.Option(help="Directory in which to create the run folder.")]
+Out = Annotated[Path, typer.Option(help="Directory in which to create the run folder.", callback=check_output_path)]
 Seed = Annotated[int, typer.Option(help="Seed for all random choices.")]
 GraphSeed = Annotated[int | None, typer.Option(help="Seed of a random graph.", show_default="that of --seed")]
 Duration = Annotated[

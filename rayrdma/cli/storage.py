@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 from rich.console import Console
 
+from rayrdma.cli.options import check_output_path
 from rayrdma.cli.output import print_command_result
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.terminal import grid
@@ -74,7 +75,7 @@ def ls(
 
 def backup(
     name: Name,
-    file: Annotated[Path, typer.Argument(help="The backup file to write.")],
+    file: Annotated[Path, typer.Argument(help="The backup file to write.", callback=check_output_path)],
     storage_path: StoragePath,
     at: Annotated[
         str | None,

@@ -8,6 +8,7 @@ from typing import Annotated
 
 import typer
 
+from rayrdma.cli.options import check_output_path
 from rayrdma.cli.output import print_command_result, printable, progress_reporter, warn
 from rayrdma.model.errors import UsageError
 
@@ -81,7 +82,9 @@ def sweep(
         int | None, typer.Option(help="Number of simulated runs at a time.", show_default="one per core")
     ] = None,
     as_json: AsJson = False,
-    out: Annotated[Path, typer.Option(help="The sweep's folder. A sweep that is in it continues.")] = Path("results"),
+    out: Annotated[
+        Path, typer.Option(help="The sweep's folder. A sweep that is in it continues.", callback=check_output_path)
+    ] = Path("results"),
 ) -> int:
     """Run protocols over parameters, graphs, sizes, crashes and seeds, and write a table and figures."""
     from rayrdma.laboratory.studies.sweep.api import Sweep  # imported late: loads compiled kernels

@@ -8,7 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from rayrdma.laboratory.results.folder import RunFolder
 from rayrdma.laboratory.simulator import watchdog
+from rayrdma.model.errors import UsageError
 from tests.cli.command import ROOT, Command
 
 USAGE = [
@@ -273,6 +275,33 @@ def test_a_folder_that_can_not_be_written_is_the_environments_fault(rayrdma: Com
     (said,) = finished.errors.splitlines()
     assert f"cannot write {tmp_path}/taken/paxos" in said
     assert "--out" in said
+
+
+WRITING_COMMANDS = [
+    *("run paxos --out", "replay file --out", "play file --out", "table --out", "explore paxos --out"),
+    *("impossibility --out", "scale --topology ring --out", "tradeoff --out", "sweep paxos --out"),
+    *("bench --report", "backup --storage-path actors name"),
+]
+
+
+@pytest.mark.parametrize("command", WRITING_COMMANDS)
+@pytest.mark.parametrize("uri", ["s3://key:secret@bucket/runs", "gs://"])
+def test_a_uri_as_output_is_refused_before_any_work(rayrdma: Command, tmp_path: Path, command: str, uri: str) -> None:
+    finished = rayrdma(*command.split(), uri)
+    assert finished.code == 64
+    assert finished.said() == (
+        f"output cannot be written to a URI ({uri[:2]}://...); pass a local path, and upload the files afterwards\n"
+    )
+    assert not list(tmp_path.glob("*:"))
+
+
+def test_a_run_folder_refuses_a_uri_but_not_a_colon(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(UsageError, match="cannot be written to a URI"):
+        RunFolder("s3://bucket/runs", "paxos")
+    assert not list(tmp_path.glob("*:"))
+    for storage in "at-12:30", "faults:none/runs", tmp_path / "s3:":
+        assert RunFolder(storage, "paxos").path.is_dir()
 
 
 def test_the_verdict_is_printed_although_the_run_folder_cannot_be_written(rayrdma: Command, tmp_path: Path) -> None:

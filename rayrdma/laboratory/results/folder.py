@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from rayrdma.model.errors import NotWritten
+from rayrdma.model.errors import NotWritten, UsageError
 
 LATEST = "latest"
 
@@ -27,10 +27,11 @@ class RunFolder:
         name: the name of the protocol or study. Runs with the same name share a parent directory.
     Raises:
         NotWritten: the directory cannot be created.
+        UsageError: ``storage`` is a URI.
     """
 
     def __init__(self, storage: Path | str, name: str) -> None:
-        parent = Path(storage) / re.sub(r"[^\w.-]+", "-", name).strip(".-")
+        parent = local_output_path(storage) / re.sub(r"[^\w.-]+", "-", name).strip(".-")
         with _writing(parent):
             parent.mkdir(parents=True, exist_ok=True)
             self.path = _make_unique(parent, time.strftime("%Y%m%d-%H%M%S"))
@@ -69,6 +70,20 @@ class RunFolder:
             unfinished = link.with_name(f".{LATEST}.{self.path.name}")
             unfinished.symlink_to(self.path.name)
             os.replace(unfinished, link)
+
+
+def local_output_path(path: Path | str) -> Path:
+    """Return the path of a directory or file to write.
+
+    Raises:
+        UsageError: it is a URI, which would silently become a local directory with a name such as ``s3:``.
+    """
+    # `Path` drops the second slash. The message quotes only the scheme, because the rest may hold credentials.
+    if scheme := re.match(r"([A-Za-z][A-Za-z0-9+]+):(/|$)", str(path)):
+        raise UsageError(
+            f"output cannot be written to a URI ({scheme[1]}://...); pass a local path, and upload the files afterwards"
+        )
+    return Path(path)
 
 
 def full_path(folder: str, file: str = "") -> str:
