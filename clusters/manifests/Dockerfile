@@ -2,4 +2,4 @@
 #   docker build -f clusters/manifests/Dockerfile -t YOUR-REGISTRY/rayrdma .
 FROM rayproject/ray:2.61.0-py314
 COPY --chown=ray . /home/ray/rayrdma
-RUN pip install --no-cache-dir /home/ray/rayrdma
+RUN pip install --no-cache-dir '/home/ray/rayrdma[lab]'

@@ -129,6 +129,10 @@ def test_an_image_is_made_of_all_that_the_package_is_built_from() -> None:
     assert {"pyproject.toml", "setup.py", project["readme"], project["name"], *linked} <= taken
 
 
+def test_an_image_can_run_the_laboratory() -> None:
+    assert re.search(r"^RUN pip install .*rayrdma\[lab\]", (MANIFESTS / "Dockerfile").read_text(), re.MULTILINE)
+
+
 SLURM = {
     "srun": """[ "$1" = getent ] && HERE=$THERE exec "$@"
 printf '%s\\n' "$RAY_AUTH_MODE $RAY_AUTH_TOKEN" "$RAY_core_worker_internal_heartbeat_ms" "$@"
