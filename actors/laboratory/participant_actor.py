@@ -14,6 +14,7 @@ import ray
 
 from rayrdma.actors.laboratory.clocks import ClockReading, read_clocks
 from rayrdma.actors.laboratory.devices import why_no_device
+from rayrdma.actors.process.omega import pid_namespace
 from rayrdma.clusters.capacity import bytes_available, bytes_below_ulimit, private_bytes
 
 OBJECTS_PER_PARTY = 10
@@ -56,9 +57,14 @@ class ParticipantHost:
     """The base class of the actors that host a run's processes or memories."""
 
     def whereabouts(self) -> dict[str, Any]:
-        """Return this actor's PID, Ray node id and host identity, and why it lacks an RDMA device, if it does."""
-        node = ray.get_runtime_context().get_node_id()
-        return {"pid": os.getpid(), "node": node, "host": host_identity(), "no_device": why_no_device()}
+        """Return the attributes of this actor's `Participant` that describe its location."""
+        return {
+            "pid": os.getpid(),
+            "pid_namespace": pid_namespace(),
+            "node": ray.get_runtime_context().get_node_id(),
+            "host": host_identity(),
+            "no_device": why_no_device(),
+        }
 
     def read_clocks(self) -> ClockReading:
         """Return the clocks of this actor's node."""

@@ -26,6 +26,7 @@ from rayrdma.actors.laboratory.memory_layout import MemoryLayout
 from rayrdma.actors.laboratory.participant_actor import host_identity
 from rayrdma.actors.laboratory.process import ProcessActor
 from rayrdma.actors.laboratory.wiring import MemoryAddress, Wiring
+from rayrdma.actors.process.omega import pid_namespace
 from rayrdma.clusters.placement import Group
 from rayrdma.laboratory.checks.registry import demands_trace
 from rayrdma.laboratory.faults.listing import list_parties
@@ -48,6 +49,8 @@ class Participant:
     Attributes:
         members: the ids of the processes or memories in the actor.
         hold: a call that fails when the actor dies, and returns only to report a memory's planned crash.
+        pid_namespace: the only namespace in which ``pid`` names the actor. Containers that share /dev/shm, and so have
+            the same ``host``, may still have different ones.
         node: the id of the actor's Ray node.
         host: the identity of the actor's host. Actors with the same value can share memory.
         no_device: the reason why the host has no usable RDMA device, or an empty string if it has one.
@@ -58,6 +61,7 @@ class Participant:
     members: Sequence[int]
     hold: Any = None
     pid: int = 0
+    pid_namespace: str = ""
     node: str = ""
     host: str = ""
     no_device: str = ""
@@ -86,7 +90,7 @@ class Participants:
 
     def __init__(self, wiring: Wiring, nodes: Sequence[str]) -> None:
         self._wiring, self._scenario, self._nodes = wiring, wiring.scenario, nodes
-        self._host = host_identity()
+        self._host, self._pid_namespace = host_identity(), pid_namespace()
         self._secrets = {process: secrets.token_hex(16) for process in range(self._scenario.n)}
         self._arenas: dict[Participant, Arena] = {}  # of the memory actors that use shm
         self._layout = MemoryLayout(self._scenario)
@@ -146,7 +150,11 @@ class Participants:
         calls = []
         for party in self.processes:
             secrets = {id: self._secrets[id] for id in party.members}
-            pids = {number: other.pid for number, other in enumerate(self.processes) if other.host == party.host}
+            pids = {
+                number: other.pid
+                for number, other in enumerate(self.processes)
+                if other.pid_namespace == party.pid_namespace
+            }
             calls.append(party.actor.connect.remote(addresses, peers, secrets, pids))
         connected = self._complete("connecting actors", calls)
         get_setup_results([party.actor.unlink.remote() for party in self.memories])
@@ -293,11 +301,14 @@ class Participants:
         return (member for member in party.members if member not in dead)
 
     def kill(self, party: Participant) -> None:
-        """Kill an actor with SIGKILL, or through Ray if it is on another host."""
+        """Kill an actor with SIGKILL, or through Ray if it is in another PID namespace."""
         was_alive, party.alive = party.alive, False
-        if was_alive and party.host == self._host:
+        if was_alive and self._can_signal(party):
             _signal(party.pid, signal.SIGKILL)
         ray.kill(party.actor)
+
+    def _can_signal(self, party: Participant) -> bool:
+        return party.pid_namespace == self._pid_namespace
 
     def abandon(self) -> None:
         """Kill all actors in the middle of a round. That is no loss, because the caller explains it."""
@@ -349,7 +360,7 @@ class Participants:
         self._record_crashes(party, numbers)
 
     def close(self, away: Callable[[str], bool]) -> None:
-        """Stop all actors, and wait briefly for those on this host to exit.
+        """Stop all actors, and wait briefly for those in this PID namespace to exit.
 
         Args:
             away: returns whether a node is unreachable. Actors on such nodes are killed without a graceful shutdown.
@@ -360,7 +371,7 @@ class Participants:
             self._closed = True
         parties = self.processes + self.memories
         for party in parties:
-            if party.alive and party.host == self._host:
+            if party.alive and self._can_signal(party):
                 _signal(party.pid, signal.SIGCONT)
         calls = [party.actor.close.remote() for party in parties if party.alive and not away(party.node)]
         ray.wait(calls, num_returns=len(calls), timeout=5)  # `get` would return as soon as one actor is found dead
@@ -372,7 +383,7 @@ class Participants:
         self._arenas.clear()
         deadline = time.monotonic() + 5
         for party in parties:
-            while party.host == self._host and _is_running(party.pid) and time.monotonic() < deadline:
+            while self._can_signal(party) and _is_running(party.pid) and time.monotonic() < deadline:
                 time.sleep(0.01)
 
 

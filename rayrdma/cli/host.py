@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import Annotated
 
@@ -43,7 +46,7 @@ def bench(
         from rayrdma.laboratory.bench.verbs import run_verbs_bench as run_bench
     else:
         from rayrdma.laboratory.bench.suite import run_bench  # imported late: loads compiled kernels
-    with progress_reporter(lines=not as_json) as progress:
+    with nullcontext() if transport == "verbs" else _on_private_ray(), progress_reporter(lines=not as_json) as progress:
         measured = run_bench(progress)
     print_command_result(measured, as_json, show_bench)
     if report is None and transport == "verbs" and not as_json:
@@ -62,10 +65,21 @@ def compare(as_json: AsJson = False) -> int:
     from rayrdma.laboratory.bench.compare import compare as run_compare
     from rayrdma.laboratory.bench.compare import show
 
-    with progress_reporter(lines=True) as report:
+    with _on_private_ray(), progress_reporter(lines=True) as report:
         measured = run_compare(report)
     print_command_result(measured, as_json, show)
     return 0
+
+
+@contextmanager
+def _on_private_ray() -> Iterator[None]:
+    """Hide RAY_ADDRESS from benchmarks that kill actors by PID. Here, a cluster's PIDs may name other processes."""
+    address = os.environ.pop("RAY_ADDRESS", None)
+    try:
+        yield
+    finally:
+        if address is not None:
+            os.environ["RAY_ADDRESS"] = address
 
 
 def doctor(as_json: AsJson = False) -> int:

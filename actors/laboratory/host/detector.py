@@ -130,7 +130,7 @@ class HostDetector(LiveOmega):
     """The detector of one host. Its own ``leader`` is the number of the host with the first running process.
 
     Args:
-        pids: the PID of each host on this node, by its number.
+        pids: the PID of each host in this PID namespace, by its number.
         turn: returns the number of the step that the host's scheduler is executing, or None between turns.
         views: those of the local processes. The detector's thread updates them, so even a busy process sees a change.
         notify: called with the processes whose leader has changed.

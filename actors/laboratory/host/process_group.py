@@ -127,7 +127,7 @@ class ProcessGroup:
 
         Args:
             peers: all hosts, including this one.
-            pids: the PID of each host on this node, by its position in ``peers``.
+            pids: the PID of each host in this PID namespace, by its position in ``peers``.
         """
         host = self._ids[0]
         if self._wiring.tcp:
