@@ -21,6 +21,7 @@ from typing import Any
 
 import ray
 from ray.exceptions import GetTimeoutError, RayActorError, RayError, RayTaskError
+from ray.util.client import ray as client
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from rayrdma.actors.laboratory.coordinator_actor import CoordinatorActor
@@ -29,7 +30,7 @@ from rayrdma.actors.laboratory.observing import RoundRecord, observe
 from rayrdma.actors.laboratory.reports import InstanceReport
 from rayrdma.actors.laboratory.wiring import Wiring
 from rayrdma.actors.ray_support.cluster import ray_lost_error, ray_session
-from rayrdma.actors.ray_support.nodes import explain_lost_nodes, first_nodes
+from rayrdma.actors.ray_support.nodes import explain_lost_nodes, first_nodes, this_node_id
 from rayrdma.clusters.needs import Needs
 from rayrdma.laboratory.checks.observation import Observation
 from rayrdma.laboratory.faults.plan import After, ClockSkew, Fault, LostCompletion
@@ -97,7 +98,7 @@ class Coordinator:
             )
         wiring = Wiring.of(scenario)
         with ray_session(scenario.address):
-            nodes = first_nodes(scenario.machines, scenario.needs)
+            nodes = _select_nodes(scenario.machines, scenario.needs)
             known = {node["NodeID"]: node for node in ray.nodes()}
             require_ram(scenario, [known[node] for node in nodes])
             addresses = [known[node]["NodeManagerAddress"] for node in nodes]
@@ -173,7 +174,20 @@ def count_machines(address: str | None, needs: Needs) -> Iterator[int]:
     Ray stays connected inside the ``with`` block, so a run that starts there uses the same cluster.
     """
     with ray_session(address):
-        yield len(first_nodes(needs=needs))
+        yield len(_select_nodes(None, needs))
+
+
+def _select_nodes(count: int | None, needs: Needs) -> tuple[str, ...]:
+    """Return the result of `first_nodes`. Under Ray Client, the node that serves the client computes it.
+
+    A client cannot ask which nodes are draining, and a firewall usually keeps it from probing their ports.
+    """
+    if not client.is_connected():
+        return first_nodes(count, needs)
+    on_server = NodeAffinitySchedulingStrategy(this_node_id(), soft=False)
+    task: Any = ray.remote(num_cpus=0, scheduling_strategy=on_server)(first_nodes)
+    nodes: tuple[str, ...] = _get(task.remote(count, needs), is_set_up=True)
+    return nodes
 
 
 def _follow(call: Any, actor: Any, show: Activity | None) -> Any:

@@ -13,6 +13,7 @@ from typing import Any
 
 import ray
 from ray.exceptions import RayError
+from ray.util.client import ray as client
 
 from rayrdma.actors.laboratory.memory_layout import MemoryLayout
 from rayrdma.actors.laboratory.participant_actor import Usage, measure_usage
@@ -52,13 +53,14 @@ def require_ram(scenario: Scenario, nodes: Sequence[Mapping[str, Any]]) -> None:
         [int(node["Resources"].get("CPU", 0)) for node in nodes]
     )
     process_bytes, memory_bytes = _bytes_per_party(scenario)
+    here = None if client.is_connected() else this_node_id()  # Ray gives a client the id of its server's node
     for number, node in enumerate(nodes):
         hosted = [[len(each.members) for each in groups if each.machine == number] for groups in (processes, memories)]
         actors = sum(map(len, hosted)) + (number == 0)  # the first node also has the coordinator
         fixed = actors * ACTOR_BYTES
         growing = actors * n * BYTES_PER_KNOWN_PROCESS + sum(hosted[0]) * process_bytes + sum(hosted[1]) * memory_bytes
         # For another node, Ray knows only what was free when it started.
-        free = measure_usage(()).free if node["NodeID"] == this_node_id() else node["Resources"].get("memory")
+        free = measure_usage(()).free if node["NodeID"] == here else node["Resources"].get("memory")
         if free is not None and fixed + growing > free:
             # The number of actors may follow that of the processes, so they can shrink too.
             fitting = max(n * (RUN_SHARE * free - fixed) / growing, n * free / (fixed + growing) / ADVICE_MARGIN)

@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Collection
 
 import ray
+from ray.util.client import ray as client
 
 from rayrdma.actors.ray_support.nodes import is_node_reachable, this_node_id
 
@@ -41,6 +42,8 @@ class NodeMonitor:
 
     def watch(self) -> None:
         """Start one probing thread per node."""
+        if client.is_connected():  # a firewall may hide healthy nodes from a Ray Client, so leave the detection to Ray
+            return
         for node in self._nodes:
             threading.Thread(target=self._probe, args=(node,), name="node-probe", daemon=True).start()
 

@@ -23,6 +23,7 @@ _LABORATORY = {
     "rayrdma explore": "test_exploration.py::test_a_search_on_ray_finds_what_one_on_this_machine_finds",
     "rayrdma scale": "test_shards.py::test_a_run_goes_on_without_a_shard_that_dies_in_a_phase",
     "rayrdma sweep": "test_sweep.py::test_live_points_have_times_and_costs",
+    "runs through Ray Client": "test_ray_client.py::test_a_run_with_crashes_decides_through_ray_client",
     "costs": "test_costs.py::test_untraced_counts_equal_the_simulators",
     "addresses and metrics": "test_clusters.py::test_a_cluster_of_two_nodes_is_reached_by_its_address_and_by_a_job",
 }
