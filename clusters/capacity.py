@@ -26,7 +26,9 @@ class NotEnoughMemory(UsageError):
 
 def processors() -> int:
     """Return the number of usable CPUs: the size of the affinity mask, capped by any cgroup quota."""
-    return min([len(os.sched_getaffinity(0)), *map(math.ceil, cgroups.processor_quotas())])
+    # macOS has no affinity masks.
+    count = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    return min([count, *map(math.ceil, cgroups.processor_quotas())])
 
 
 def bytes_available(usable_share: float = 1.0) -> int:

@@ -29,7 +29,9 @@ T = TypeVar("T")
 IDLE_TIMEOUT_S = 2.0
 """How long a worker is kept for another call."""
 CANCEL_POLL_INTERVAL_S = 0.05
-_PROGRAM = f"import sys; sys.path[:] = sys.argv[2:]; from {__name__} import serve; serve(int(sys.argv[1]))"
+_PROGRAM = f"import sys; sys.path[:] = sys.argv[3:]; from {__name__} import serve; serve(*map(int, sys.argv[1:3]))"
+_KERNEL_WATCHES_LIFELINE = hasattr(fcntl, "F_SETSIG")
+"""Whether the kernel can kill a worker whose parent has gone. Only Linux can."""
 _to_parent: list[Connection] = []
 """The connection to the process whose calls this one executes, if it is a worker."""
 
@@ -110,9 +112,11 @@ def end_idle_workers() -> None:
     _idle.clear()
 
 
-def serve(descriptor: int) -> None:
+def serve(descriptor: int, lifeline: int) -> None:
     """Execute the calls that arrive on a connection. This is the main function of a worker."""
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # the caller handles a crash, so it must leave no core file
+    if not _KERNEL_WATCHES_LIFELINE:
+        threading.Thread(target=_exit_with_parent, args=(lifeline,), daemon=True).start()
     with Connection(descriptor) as connection, suppress(EOFError):
         _to_parent.append(connection)
         while True:
@@ -122,6 +126,12 @@ def serve(descriptor: int) -> None:
                 connection.send((function(), None))
             except Exception as error:
                 connection.send((None, error))
+
+
+def _exit_with_parent(lifeline: int) -> None:
+    """End this worker when the lifeline closes. Native code that holds the GIL delays that until it returns."""
+    os.read(lifeline, 1)
+    os._exit(1)
 
 
 @contextmanager
@@ -145,19 +155,21 @@ class _Worker:
         watched, self._lifeline = Pipe(duplex=False)
         options = ["-B"] if sys.dont_write_bytecode else []
         with remote, watched:
+            descriptors = remote.fileno(), watched.fileno()
             self.process = subprocess.Popen(
-                [sys.executable, *options, "-W", "ignore", "-c", _PROGRAM, str(remote.fileno()), *map(str, sys.path)],
+                [sys.executable, *options, "-W", "ignore", "-c", _PROGRAM, *map(str, (*descriptors, *sys.path))],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 env=os.environ | {"PYTHONHASHSEED": str(hash_seed)},
-                pass_fds=(remote.fileno(), watched.fileno()),
+                pass_fds=descriptors,
                 process_group=0,  # Ctrl-C must reach only the parent, or it would look like a crash
             )
             # The kernel kills the worker when the lifeline closes, even if the parent got SIGKILL and the worker is in
             # native code. PR_SET_PDEATHSIG would already kill it when the thread that started it ends.
-            fcntl.fcntl(watched, fcntl.F_SETOWN, self.process.pid)
-            fcntl.fcntl(watched, fcntl.F_SETSIG, signal.SIGKILL)
-            fcntl.fcntl(watched, fcntl.F_SETFL, os.O_ASYNC)
+            if _KERNEL_WATCHES_LIFELINE:
+                fcntl.fcntl(watched, fcntl.F_SETOWN, self.process.pid)
+                fcntl.fcntl(watched, fcntl.F_SETSIG, signal.SIGKILL)
+                fcntl.fcntl(watched, fcntl.F_SETFL, os.O_ASYNC)
 
     def call(
         self, function: Callable[[], Any], cancelled: threading.Event, timeout: float | None

@@ -1,7 +1,9 @@
 """rayrdma works under a Python that was built with old Linux headers, and names the remedy on other systems."""
 
 import ast
+import os
 import re
+import signal
 import subprocess
 import sys
 
@@ -74,3 +76,57 @@ def test_another_system_gets_one_line_and_keeps_the_simulator(tmp_path):
     assert re.fullmatch("rayrdma: .* need Linux, not darwin; use a Linux container .*\n", done.stderr), done.stderr
     assert done.returncode == 69
     assert {"replicated", "Dict", "get_actor", "testing"} <= {*done.stdout.split()}
+
+
+WITHOUT_LINUX = """
+import fcntl, os, select, sys, sysconfig
+
+def hide_linux_files(event, arguments):
+    if event in ("open", "os.listdir", "os.scandir") and str(arguments[0]).startswith(("/proc", "/sys/", "/dev/shm")):
+        raise FileNotFoundError(2, "No such file or directory", arguments[0])
+
+sysconfig.get_config_vars()
+sys.platform = "darwin"
+del fcntl.F_SETSIG, os.sched_getaffinity, select.epoll
+sys.addaudithook(hide_linux_files)
+"""
+"""A ``sitecustomize`` module, so that it also applies to worker processes."""
+
+KILLED_DURING_A_CALL = """
+from functools import partial
+from rayrdma.clusters.isolation import call_isolated
+
+call_isolated(partial(exec, "import os, time; os.kill(os.getppid(), 9); time.sleep(120)"))
+"""
+
+
+def run_without_linux(folder, *arguments):
+    (folder / "sitecustomize.py").write_text(WITHOUT_LINUX)
+    environment = os.environ | {"PYTHONPATH": str(folder)}
+    command = [sys.executable, *arguments]
+    return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, timeout=60)
+
+
+@pytest.mark.slow
+@pytest.mark.live
+@pytest.mark.parametrize(
+    "command",
+    [
+        "topology petersen",
+        "run mm-paxos --topology pair.dot",
+        "explore paxos --budget 200",
+        "scale --topology ring --processes 100 --coin common --engine sim",
+    ],
+)
+def test_the_simulator_and_graphs_need_no_linux(tmp_path, command):
+    (tmp_path / "pair.dot").write_text("graph { a -- b }")
+    done = run_without_linux(tmp_path, "-m", "rayrdma", *command.split())
+    assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.live
+def test_a_worker_ends_with_its_parent_without_linux(tmp_path):
+    """The worker inherits standard error, so the call returns only after it has exited."""
+    done = run_without_linux(tmp_path, "-c", KILLED_DURING_A_CALL)
+    assert (done.returncode, done.stderr) == (-signal.SIGKILL, "")
