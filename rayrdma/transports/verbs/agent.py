@@ -176,7 +176,7 @@ class VerbsMemory:
             )
         self.revocation = revocation or Revocation.REGISTRATION
         self._parts = {region.name: self._new_part(region, n) for region in regions if not region.covers}
-        self._completions = device.completions()
+        self._completions = device.completions(depth=1)  # a memory posts no requests, so nothing completes
         self._reading = {process: Reading(device) for process in self._processes}
         self._writing = {
             (process, name): Writing(device, part.access)

@@ -130,6 +130,19 @@ def _try(what: str, function: Callable[..., T], *arguments: Any, **more: Any) ->
         raise EnvironmentProblem(f"{what} failed: {_error_line(error)}") from error
 
 
+def _try_locking(what: str, function: Callable[..., T], *arguments: Any, **more: Any) -> T:
+    """Like `_try`, for a call that locks memory. It most often fails because of the limit, so name the remedy."""
+    try:
+        return function(*arguments, **more)
+    except PyverbsError as error:
+        soft, _ = resource.getrlimit(resource.RLIMIT_MEMLOCK)
+        limit = "unlimited" if soft == resource.RLIM_INFINITY else f"{soft >> 10} KiB"
+        raise EnvironmentProblem(
+            f"{what} failed ({_error_line(error)}); {limit} may be locked; "
+            "raise the limit with ulimit -l unlimited, or as memlock in /etc/security/limits.conf"
+        ) from error
+
+
 class Device:
     """One open port of an RDMA device. Among several, the default is the fastest one in hardware, or else the first.
 
@@ -209,7 +222,7 @@ class Device:
         self._gid_index = self._find_gid(port.gid_tbl_len, choice.gid)
         self.gid: str = self._context.query_gid(self.port, self._gid_index).gid
         self._reads = max(1, min(16, capabilities.max_qp_rd_atom, capabilities.max_qp_init_rd_atom))
-        self._completions = min(4096, capabilities.max_cqe)
+        self._max_completions: int = capabilities.max_cqe
 
     def _find_port(self, count: int, wanted: int | None) -> int:
         if wanted is not None and not 1 <= wanted <= count:
@@ -277,9 +290,9 @@ class Device:
         """Allocate a protection domain. Its queue pairs can access only the memory that is registered in it."""
         return _try("allocating a protection domain", PD, self._context)
 
-    def completions(self) -> Completions:
-        """Create a completion queue."""
-        return Completions(self._context, self._completions)
+    def completions(self, depth: int = 4096) -> Completions:
+        """Create a completion queue. A card locks its memory: mlx5 takes 512 KiB for the default depth."""
+        return Completions(self._context, min(depth, self._max_completions))
 
     def queue_pair(self, domain: Any, completions: Completions, access: int = NOTHING) -> QueuePair:
         """Create a reliable-connected (RC) queue pair, still unconnected. ``access`` is what its peer may do."""
@@ -351,15 +364,9 @@ class Registration:
     """
 
     def __init__(self, domain: Any, memory: DeviceMemory, access: int) -> None:
-        try:
-            self._registration = MR(domain, memory.size, LOCAL | access, address=memory.address)
-        except PyverbsError as error:
-            soft, _ = resource.getrlimit(resource.RLIMIT_MEMLOCK)
-            limit = "unlimited" if soft == resource.RLIM_INFINITY else f"{soft >> 10} KiB"
-            raise EnvironmentProblem(
-                f"registering {memory.size} bytes failed ({_error_line(error)}); {limit} may be locked; "
-                "raise the limit with ulimit -l unlimited, or as memlock in /etc/security/limits.conf"
-            ) from error
+        self._registration = _try_locking(
+            f"registering {memory.size} bytes", MR, domain, memory.size, LOCAL | access, address=memory.address
+        )
         self.key: int = self._registration.rkey
         self.grant = 1 + secrets.randbits(62)
         self.local_key: int = self._registration.lkey
@@ -385,7 +392,12 @@ class Completions:
             before = _event_files()
             self._channel = _try("creating a completion channel", CompChannel, context)
             (self.descriptor,) = _event_files() - before
-        self.queue = _try("creating a completion queue", CQ, context, depth, None, self._channel, 0)
+        try:
+            self.queue = _try_locking("creating a completion queue", CQ, context, depth, None, self._channel, 0)
+        except EnvironmentProblem:
+            with _event_files_lock:
+                self._channel.close()
+            raise
         self._armed, self._readable = False, select.poll()
         self._readable.register(self.descriptor, select.POLLIN)
 
@@ -441,7 +453,7 @@ class QueuePair:
         wanted = QPInitAttr(
             qp_type=_e.IBV_QPT_RC, scq=completions.queue, rcq=completions.queue, cap=capabilities, sq_sig_all=0
         )
-        self._pair = _try("creating a queue pair", QP, domain, wanted, device._attributes(access))
+        self._pair = _try_locking("creating a queue pair", QP, domain, wanted, device._attributes(access))
         self._first_packet = secrets.randbits(24)
         self.post: Callable[[Any], None] = self._pair.post_send
         """Posts a work request, together with those that are chained to it."""
