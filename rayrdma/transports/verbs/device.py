@@ -87,6 +87,7 @@ DEVICE_FILES = Path("/dev/infiniband")
 _event_files_lock = threading.Lock()
 """Held while a device or a completion channel is opened or closed. See `_event_files`, which cannot tell them apart."""
 _IPV4 = "0000:0000:0000:0000:0000:ffff:"
+_LINK_LOCAL = "fe80:"
 _ROCE_V2 = "RoCE v2"
 _SOFT = ("rxe", "siw")
 _CHOICE = re.compile(r"([^:]*)(?::(\d{0,9})(?::(\d{0,9}))?)?", re.ASCII)
@@ -237,12 +238,12 @@ class Device:
         )
 
     def _find_gid(self, count: int, wanted: int | None) -> int:
-        """Return the index of the requested GID or, if there is no request, prefer an IPv4-based GID, then RoCE v2."""
+        """Return the index of the requested GID or, if there is no request, of the one with the lowest `_gid_rank`."""
         gids: dict[int, str] = {}
         for index in range(count):
             if gid := self._gid_at(index):
                 gids[index] = gid
-                if wanted is None and (not self._is_ethernet or self._gid_rank(index, gid) == (False, False)):
+                if wanted is None and (not self._is_ethernet or self._gid_rank(index, gid) == (False, False, False)):
                     return index
         if wanted is not None:
             if wanted not in gids:
@@ -256,8 +257,9 @@ class Device:
             )
         return min(gids, key=lambda index: self._gid_rank(index, gids[index]))
 
-    def _gid_rank(self, index: int, gid: str) -> tuple[bool, bool]:
-        return not gid.startswith(_IPV4), self._gid_type(index) != _ROCE_V2
+    def _gid_rank(self, index: int, gid: str) -> tuple[bool, bool, bool]:
+        """Rank a GID: IPv4 first, a link-local address last because no router forwards it, and then RoCE v2 first."""
+        return not gid.startswith(_IPV4), gid.startswith(_LINK_LOCAL), self._gid_type(index) != _ROCE_V2
 
     def _gid_type(self, index: int) -> str:
         """Return a GID's RoCE version. A card lists each address once per version, and only v2 is routable."""

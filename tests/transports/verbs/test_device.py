@@ -30,6 +30,7 @@ def test_no_cpu_sees_half_of_a_word_that_the_device_writes() -> None:
 
 LOCAL, MAPPED = "fe80:0000:0000:0000:5054:00ff:fe12:3456", "0000:0000:0000:0000:0000:ffff:0a00:0301"
 NONE = "0000:0000:0000:0000:0000:0000:0000:0000"
+GLOBAL = "2001:0db8:0000:0000:0000:0000:0000:0001"
 OLD, NEW = "IB/RoCE v1", "RoCE v2"
 
 
@@ -38,6 +39,8 @@ OLD, NEW = "IB/RoCE v1", "RoCE v2"
     [
         ([(LOCAL, OLD), (LOCAL, NEW), (MAPPED, OLD), (MAPPED, NEW), (NONE, "")], 3),
         ([(LOCAL, OLD), (LOCAL, NEW), (NONE, "")], 1),
+        ([(LOCAL, OLD), (LOCAL, NEW), (GLOBAL, OLD), (GLOBAL, NEW)], 3),
+        ([(LOCAL, NEW), (GLOBAL, NEW), (MAPPED, NEW)], 2),
         ([(LOCAL, OLD), (MAPPED, OLD)], 1),
         ([(NONE, ""), (LOCAL, "")], 1),
     ],
