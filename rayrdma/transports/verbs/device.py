@@ -147,6 +147,9 @@ def _try_locking(what: str, function: Callable[..., T], *arguments: Any, **more:
 class Device:
     """One open port of an RDMA device. Among several, the default is the fastest one in hardware, or else the first.
 
+    Args:
+        traffic_class: the byte by which switches prioritise the packets of its queue pairs; on RoCE, DSCP times four.
+
     Attributes:
         name, driver: the kernel's names for the device and for its driver.
         soft: whether the kernel emulates the device in software.
@@ -155,8 +158,8 @@ class Device:
         EnvironmentProblem: there is no such device, port or GID, or the device is down.
     """
 
-    def __init__(self, choice: Choice | None = None) -> None:
-        choice = choice or Choice()
+    def __init__(self, choice: Choice | None = None, traffic_class: int = 0) -> None:
+        choice, self._traffic_class = choice or Choice(), traffic_class
         names = device_names()
         if not DEVICE_FILES.exists() and (known := sorted(path.name for path in SYSFS.glob("*"))):
             raise EnvironmentProblem(
@@ -318,7 +321,12 @@ class Device:
             attributes.min_rnr_timer = 12
             attributes.timeout, attributes.retry_cnt, attributes.rnr_retry = _TIMEOUT, _RETRIES, 7
             if self._global or peer.is_global or peer.gid[:_SUBNET_CHARS] != self.gid[:_SUBNET_CHARS]:
-                route = GlobalRoute(dgid=GID(peer.gid), sgid_index=self._gid_index, hop_limit=_HOP_LIMIT)
+                route = GlobalRoute(
+                    dgid=GID(peer.gid),
+                    sgid_index=self._gid_index,
+                    hop_limit=_HOP_LIMIT,
+                    traffic_class=self._traffic_class,
+                )
                 attributes.ah_attr = AHAttr(gr=route, dlid=peer.lid, is_global=1, port_num=self.port)
             else:
                 attributes.ah_attr = AHAttr(dlid=peer.lid, is_global=0, port_num=self.port)

@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 VARIABLE = "RAYRDMA_DEVICE"
 """The environment variable that selects a host's device, as ``NAME[:PORT[:GID]]``. The value ``none`` disables verbs.
 """
+TRAFFIC_CLASS_VARIABLE = "RAYRDMA_TRAFFIC_CLASS"
+"""The environment variable that sets the traffic class of a host's packets. RoCE is often lossless in only one."""
 MIN_LOCKABLE_BYTES = 256 << 20
 """The lowest limit on locked memory with which a replicated actor uses verbs. Its logs alone may take half of that."""
 RDMA_JOB = "RDMA"
@@ -28,7 +30,7 @@ def open_device() -> Device:
     """Open this host's RDMA device.
 
     Raises:
-        EnvironmentProblem: there is no usable device, or verbs are disabled.
+        EnvironmentProblem: there is no usable device, verbs are disabled, or a setting is malformed.
     """
     wanted = os.environ.get(VARIABLE, "")
     if wanted == "none":
@@ -42,7 +44,16 @@ def open_device() -> Device:
             ) from None
         check(DEBIAN)
         raise EnvironmentProblem(f"pyverbs cannot be imported here ({error}); run make verbs") from None
-    return Device(Choice.parse(wanted))
+    return Device(Choice.parse(wanted), _traffic_class())
+
+
+def _traffic_class() -> int:
+    text = os.environ.get(TRAFFIC_CLASS_VARIABLE) or "0"
+    if not (text.isdecimal() and len(text) <= 3 and int(text) <= 255):
+        raise EnvironmentProblem(
+            f"{TRAFFIC_CLASS_VARIABLE}={text!r} is not a traffic class; use 0 to 255, such as 104 for DSCP 26"
+        )
+    return int(text)
 
 
 def lockable_bytes() -> float:

@@ -97,6 +97,33 @@ def test_infiniband_gets_a_route_header_if_either_port_needs_one(
     assert attributes.max_rd_atomic == attributes.max_dest_rd_atomic == 2
 
 
+@pytest.mark.parametrize(("text", "expected"), [("", 0), ("104", 104), ("255", 255)])
+def test_queue_pairs_get_the_traffic_class(install, monkeypatch, text, expected):
+    install("mlx5_0")
+    routes, route = [], wrapper.GlobalRoute
+    monkeypatch.setattr(wrapper, "GlobalRoute", lambda **fields: routes.append(route(**fields)) or routes[-1])
+    monkeypatch.setenv(here.TRAFFIC_CLASS_VARIABLE, text)
+    here.open_device()._attributes(0, Address(SUBNET + "0000:0000:0000:0002", 0, 1, 1))
+    assert [each.traffic_class for each in routes] == [expected]
+
+
+@pytest.mark.parametrize("text", ["256", "-1", "0x68", "high\n"])
+def test_a_malformed_traffic_class_is_explained(monkeypatch, text):
+    monkeypatch.setenv(here.TRAFFIC_CLASS_VARIABLE, text)
+    with pytest.raises(EnvironmentProblem, match=r"^RAYRDMA_TRAFFIC_CLASS=.* is not a traffic class; use 0 to 255"):
+        here.open_device()
+
+
+def test_a_card_without_atomics_is_explained(install, monkeypatch):
+    """This is also how mlx5 presents a card whose atomics do not respond in the host's byte order."""
+    install("mlx5_0")
+    context = wrapper._device.Context(name="mlx5_0")
+    context.query_device = lambda: SimpleNamespace(atomic_caps=0)
+    monkeypatch.setattr(wrapper._device, "Context", lambda name: context)
+    with pytest.raises(EnvironmentProblem, match="mlx5_0 has no atomic operations"):
+        Device()
+
+
 def test_a_limit_on_locked_memory_is_accepted_only_if_it_is_large(monkeypatch):
     monkeypatch.setattr(here, "lockable_bytes", lambda: here.MIN_LOCKABLE_BYTES)
     assert here.check_usable_for_actors()
