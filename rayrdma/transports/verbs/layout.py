@@ -3,7 +3,12 @@
 A device moves bytes, not registers. It guarantees no order among the bytes of a READ, or of a concurrent WRITE. Only
 the *operations* of one queue pair are ordered, so that a READ or an atomic after a WRITE sees what that wrote (IBTA
 1.4, 9.5 and 10.8.3.3). Only atomic operations are atomic, and only with respect to other operations of the same device.
-Every register therefore carries checksums that show whether it is torn. There are three layouts:
+Every register therefore carries checksums that show whether it is torn.
+
+A process reads and writes through different queue pairs, so it orders the two itself: it posts an operation only after
+the previous one has completed. A READ then finds the write, because no registration asks for relaxed ordering.
+
+There are three layouts:
 
 * *In place*, if permissions allow at most one writer at a time. A register is a record with its length and two
   checksums, written by one WRITE that fits in one packet. A dying writer either sends the packet or does not, and no
