@@ -18,7 +18,7 @@ from rayrdma.model.regions import Region
 from rayrdma.transports.connection import PENDING
 from rayrdma.transports.verbs.agent import Revocation, VerbsMemory
 from rayrdma.transports.verbs.connection import VerbsConnection
-from rayrdma.transports.verbs.device import Device
+from rayrdma.transports.verbs.device import Device, Registration
 from rayrdma.transports.verbs.endpoint import Endpoint
 from rayrdma.transports.verbs.exchange import VerbsExchange
 from rayrdma.transports.verbs.layout import MIN_HEAP_BYTES, TORN
@@ -109,6 +109,7 @@ late, swaps = test_a_process_of_an_earlier_round_neither_writes_nor_reads, test_
 regained = test_a_regained_permission_needs_no_agent_and_no_rejection
 # fmt: off
 MISTAKES = [
+    Mistake("a grant is known by its key", [(Registration.__init__, "1 + secrets.randbits(62)", "self.key")], swaps),
     Mistake("a queue pair outlives its grant", [(Endpoint.retire, "self._domain = None", "pass")], swaps),
     Mistake("a reader outlives its round", [(VerbsMemory.reset, "reading.retire()", "pass")], late),
     Mistake("a process of an earlier round is connected to this one",
