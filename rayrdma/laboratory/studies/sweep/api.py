@@ -17,6 +17,7 @@ import msgspec
 from rayrdma.clusters.isolation import TimedOut, WorkerCrashed, call_isolated, end_idle_workers
 from rayrdma.laboratory.inputs.scenario import check_choice
 from rayrdma.laboratory.links import Links
+from rayrdma.laboratory.results.folder import local_output_path
 from rayrdma.laboratory.results.quantities import format_count
 from rayrdma.laboratory.results.result import DONE, UNKNOWN, VIOLATED, exit_code_of
 from rayrdma.model.errors import EnvironmentProblem, ProtocolError, UsageError, require_integer
@@ -189,7 +190,7 @@ class Sweep:
             EnvironmentProblem: Ray cannot be reached, or the folder cannot be written.
         """
         importlib.import_module("matplotlib")  # only the end needs it, but a missing extra must not waste a long sweep
-        folder = Path(out).absolute()
+        folder = local_output_path(out).absolute()
         if is_in_job_directory(folder):
             warnings.warn(
                 f"{folder} is in Ray's temporary copy of the working directory, which an edit of any file replaces; "

@@ -146,7 +146,7 @@ class Table(Generic[R]):
                     data = self._encode_rows(rows, self._columns)
                     while data:
                         data = data[file.write(data) :]
-                    os.fdatasync(file.fileno())
+                    getattr(os, "fdatasync", os.fsync)(file.fileno())  # macOS has only fsync
                 except OSError:
                     file.truncate(size)
                     raise

@@ -32,7 +32,7 @@ from rayrdma.clusters.tolerance import MAX_SOLVER_PROCESSES
 from rayrdma.clusters.topology import Topology, make_topology
 from rayrdma.installed import versions
 from rayrdma.laboratory.experiment import Experiment
-from rayrdma.laboratory.results.folder import RunFolder
+from rayrdma.laboratory.results.folder import RunFolder, local_output_path
 from rayrdma.laboratory.results.plots import encode
 from rayrdma.laboratory.simulator.batch.shard import ASYNCHRONOUS, COMMON, SYNCHRONOUS
 from rayrdma.laboratory.studies.scale.run import ScaleConfig, run_scale
@@ -210,7 +210,7 @@ def _unfinished_points(storage: Path | str | None, *arguments: object) -> Iterat
         yield None
         return
     name = hashlib.sha256(repr((VERSION, arguments)).encode()).hexdigest()[:12]
-    table = Table(Path(storage, "tradeoff", f"unfinished-{name}", "points.csv"), Layout(SavedPoint))
+    table = Table(local_output_path(storage) / "tradeoff" / f"unfinished-{name}" / "points.csv", Layout(SavedPoint))
     with ExitStack() as stack:
         try:
             stack.enter_context(locked_folder(table.path.parent))
