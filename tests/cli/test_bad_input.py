@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from rayrdma.laboratory.experiment import Experiment, RunConfig
 from rayrdma.laboratory.results.folder import RunFolder
 from rayrdma.laboratory.simulator import watchdog
 from rayrdma.model.errors import UsageError
@@ -293,6 +294,12 @@ def test_a_uri_as_output_is_refused_before_any_work(rayrdma: Command, tmp_path: 
         f"output cannot be written to a URI ({uri[:2]}://...); pass a local path, and upload the files afterwards\n"
     )
     assert not list(tmp_path.glob("*:"))
+
+
+def test_an_experiment_refuses_a_uri_before_its_first_round(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("rayrdma.laboratory.simulator.engine.create_kernel", lambda *_: pytest.fail("a round began"))
+    with pytest.raises(UsageError, match="cannot be written to a URI"):
+        Experiment("paxos", run=RunConfig(storage="s3://bucket/runs")).run()
 
 
 def test_a_run_folder_refuses_a_uri_but_not_a_colon(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

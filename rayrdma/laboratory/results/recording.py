@@ -40,7 +40,7 @@ from rayrdma.laboratory.simulator.watchdog import Watchdog
 from rayrdma.model.errors import NotWritten, ProtocolError
 from rayrdma.model.protocol import tolerated_failures
 
-from .folder import RunFolder
+from .folder import RunFolder, local_output_path
 from .replay import encode_replay
 from .result import BLOCKED, DECIDED, DONE, Cause, CheckResult, Result, Round, summarize_round
 from .trace_file import TraceFile
@@ -103,7 +103,7 @@ class Recording:
         self.files: dict[str, str] = {}
         self.never_struck: Sequence[Fault] = ()
         self.judgement = Judgement(Cause.STOPPED, "stopped before the first round ended")
-        self._storage = storage
+        self._storage = None if storage is None else local_output_path(storage)
         self._encodes_trace = needs_digest or storage is not None
         self._folder: RunFolder | None = None
         self._draws = scenario.trace
