@@ -28,7 +28,7 @@ def test_a_growing_stored_actor_survives_its_leader_and_its_memory_actor(on_ray,
     wait_for(lambda: not actors_of("box", ""), "the loss to be noticed", SECONDS)
     box = rayrdma.get_actor("box", storage_path=tmp_path)
     assert (box.add(), box.status().transport) == (304, "verbs")
-    box.stop()
+    box.stop(delete=True)
 
 
 def test_the_option_applies_to_a_whole_pool(on_ray):
