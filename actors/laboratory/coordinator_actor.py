@@ -93,7 +93,8 @@ class CoordinatorHost:
         assert self._injector is not None
         timetable = self._injector.timetable
         self._reset_memories(instance)
-        if self._has_common_start:
+        # Over verbs, each round reconnects the queue pairs, and no time of the round must include that.
+        if self._has_common_start or self._participants.uses_verbs:
             self._prepare_processes(instance)
         began_s = max(0.0, timetable.elapsed_s)
         timetable.begin()

@@ -6,7 +6,6 @@ In a large run, a connection is created when its process first uses it, so crash
 from __future__ import annotations
 
 import os
-import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
@@ -20,18 +19,18 @@ from rayrdma.actors.laboratory.tracing.effects import EffectLog, NumberedConnect
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.operations import CHANGE_PERMISSION
 from rayrdma.model.outcomes import NAK
-from rayrdma.transports.connection import PENDING, Call, Connection, Pending
+from rayrdma.transports.connection import Call, Connection, Pending
 from rayrdma.transports.direct import Direct
 from rayrdma.transports.links import LINK_TIMEOUT_S
 from rayrdma.transports.multiplex import SharedEnd, SharedLink
 from rayrdma.transports.shm import MAX_BATCH, Arena, ShmConnection, ShmFan
+from rayrdma.transports.verbs.preparation import Preparation
 from rayrdma.transports.wire_format import FrameConnection, FrameEnd
 
 if TYPE_CHECKING:
+    from rayrdma.transports.verbs.connection import VerbsConnection
     from rayrdma.transports.verbs.lines import Port
 
-AGENT_KEYS_TIMEOUT_S = 0.1
-"""The longest wait, before a round, for the memories' agents to send RDMA keys. Missing keys are requested later."""
 MAX_EARLY_CONNECTIONS = 1000
 """A host with no more connections than this creates them in the set-up, so that no measured latency includes that."""
 
@@ -122,7 +121,8 @@ class HostConnections:
         self._network = network
         self._agenda = agenda
         self._arena_of: dict[int, Arena] = {}
-        self._over_verbs: list[Connection] = []
+        self._over_verbs: list[VerbsConnection] = []
+        self._preparation = Preparation()
 
     def add(self, memories: Sequence[int], transport: str, connect: Connect, is_early: bool = False) -> None:
         """Make memories reachable. If ``is_early``, connect their local users now, however many they are."""
@@ -218,7 +218,7 @@ class HostConnections:
         return {}
 
     def start(self, instance: int) -> None:
-        """Switch all connections to an instance, and wait briefly for its RDMA keys."""
+        """Switch all connections to an instance, and wait until those over verbs are ready for it."""
         self._instance = instance
         for link in self.links:
             link.queued.clear()
@@ -226,12 +226,7 @@ class HostConnections:
             self.effects.start(instance)
         for connection in self._all():
             connection.start(instance)
-        waiting = self._over_verbs
-        deadline = time.monotonic() + AGENT_KEYS_TIMEOUT_S
-        while waiting := [each for each in waiting if each.lost is None and each.poll() is PENDING]:
-            if time.monotonic() > deadline:
-                return
-            time.sleep(AGENT_KEYS_TIMEOUT_S / 1000)
+        self._preparation.wait(self._over_verbs)
 
     def exchange(self) -> None:
         """Hand out the replies that have arrived over links, and send the queued requests."""

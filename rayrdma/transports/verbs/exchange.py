@@ -160,6 +160,11 @@ class VerbsExchange:
         """Whether the memory was in this connection's instance when its agent last responded."""
         return self._known == self._instance
 
+    @property
+    def agent_replies(self) -> int:
+        """How many replies of the agent have arrived."""
+        return self._caller.replies
+
     def connect(self, line: Line) -> Steps:
         """Connect or reconnect a queue pair, which ends any operation in flight on it. This also refreshes the keys."""
         line.broken = True

@@ -164,9 +164,14 @@ _decode_any = msgspec.msgpack.Decoder(list[Any]).decode
 
 
 class HandshakeClient:
-    """The process's end of the control channel. It has one request in flight at a time."""
+    """The process's end of the control channel. It has one request in flight at a time.
+
+    Attributes:
+        replies: how many replies have arrived, including late ones that were ignored.
+    """
 
     def __init__(self, address: str, secret: str, number: int | None = None) -> None:
+        self.replies = 0
         self._secret = secret
         # The agent must not mistake a restarted process's requests for duplicates.
         self._number = random_bits(62) if number is None else number
@@ -205,6 +210,7 @@ class HandshakeClient:
                 frame = self._socket.recv(zmq.NOBLOCK)
             except zmq.Again:
                 return None
+            self.replies += 1
             try:
                 reply = _decode_reply(frame)
             except MALFORMED_DATA_ERRORS as error:
