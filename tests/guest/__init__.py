@@ -37,6 +37,7 @@ power cut would.
     python -m tests.guest build --uml                            # makes User-Mode Linux too, for `run --uml`
     python -m tests.guest run -- 'rdma link; ibv_devinfo'        # boots, runs, exits with the command's status
     python -m tests.guest test                                   # what `make test-verbs` runs; --all with ALL=1
+    python -m tests.guest stub                                   # the tests on the stub with 20 seeds; no guest
     python -m tests.guest actors                                 # replicated actors on Ray, under User-Mode Linux
 """
 

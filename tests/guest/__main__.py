@@ -1,4 +1,4 @@
-"""Run commands in guests, and make these: ``python -m tests.guest build | run | smoke | test | actors``."""
+"""Run commands in guests, and make these: ``python -m tests.guest build | run | smoke | test | stub | actors``."""
 
 from __future__ import annotations
 
@@ -31,11 +31,15 @@ def main() -> int:
     commands.add_parser("smoke", help="run the test over verbs that CI runs")
     testing = commands.add_parser("test", help="run the tests over verbs")
     testing.add_argument("--all", action="store_true", help="run all of them in guests, and not on a stub")
+    stub = commands.add_parser("stub", help="run the tests on the stub of a device with many seeds; needs no guest")
+    stub.add_argument("--seeds", type=int, default=20, help="how many seeds (default: 20)")
     actors = commands.add_parser(
         "actors", help="run the long tests of replicated actors over verbs, in User-Mode Linux"
     )
     actors.add_argument("--part", action="append", choices=suite.ACTOR_PARTS, help="run only this part")
     chosen = parser.parse_args()
+    if chosen.command == "stub" and chosen.seeds < 1:
+        parser.error("--seeds must be at least 1")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(FAILED))
     try:
         match chosen.command:
@@ -48,6 +52,8 @@ def main() -> int:
                 return execute(chosen)
             case "smoke":
                 return suite.smoke()
+            case "stub":
+                return suite.stub(chosen.seeds)
             case "actors":
                 return suite.actors(chosen.part or [*suite.ACTOR_PARTS])
             case _:

@@ -27,8 +27,11 @@ def _files(folder: str, *names: str) -> list[str]:
 IN_ONE_PROCESS = _files(
     "transports/verbs",
     *("agent", "agent_mutants", "cards", "connection_mutants", "doubt", "durable", "fan", "forks", "hardware"),
-    *("keys", "moments", "overtaken", "same_answers", "schedules", "strangers"),
+    *("keys", "moments", "overtaken", "preparation", "same_answers", "schedules", "strangers"),
 )
+ON_A_STUB = ["-p", "tests.transports.verbs.stub", *IN_ONE_PROCESS]
+SEED_SPACING = 1000
+"""A test's schedules count up from the seed, so adjacent seeds would repeat most of them."""
 SMOKE = ["tests/transports/verbs/test_log.py::test_nothing_that_was_answered_is_lost_with_a_leader[3-1]"]
 """What CI runs on the device: a log whose leader is killed, and whose next leader revokes its permission."""
 ESSENTIAL = [
@@ -97,12 +100,23 @@ def main(everything: bool) -> int:
     Raises:
         GuestError: the guest could not be built.
     """
-    with _here("on a stub", "-p", "tests.transports.verbs.stub", *IN_ONE_PROCESS) as on_a_stub:
+    with _here("on a stub", *ON_A_STUB) as on_a_stub:
         if not _build_guest():
             return on_a_stub()
         if status := on_a_stub():
             return status
     return _everything() if everything else _essential()
+
+
+def stub(seeds: int) -> int:
+    """Run the tests on the stub once for each of ``seeds`` seeds, even after a failure. Return the exit status."""
+    failed = []
+    for seed in range(0, seeds * SEED_SPACING, SEED_SPACING):
+        with _here(f"on a stub, with --seed {seed}", "--seed", str(seed), *ON_A_STUB) as wait:
+            if wait():
+                failed.append(seed)
+    print(f"{seeds - len(failed)} of {seeds} seeds passed", *(f"--seed {seed} failed" for seed in failed), sep="; ")
+    return int(bool(failed))
 
 
 def smoke() -> int:
