@@ -17,11 +17,11 @@ from rich.console import Console
 
 from rayrdma.cli.codes import BLOCKED
 from rayrdma.cli.options import AsJson
-from rayrdma.cli.output import print_command_result, printable
+from rayrdma.cli.output import print_command_result
 from rayrdma.cli.runtime_env import RuntimeEnvFile, RuntimeEnvJson, WorkingDir, read_runtime_env
 from rayrdma.cli.storage import STORAGE_PATH_ENV
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.executor.commands import describe_copying
+from rayrdma.replication.inspection.display import printable
 from rayrdma.terminal import show_facts
 
 if TYPE_CHECKING:
@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 
 POLL_INTERVAL_S = 0.5
 """Seconds between polls while ``status --wait`` or ``resume --machines`` is waiting."""
+MAX_LABEL_CHARS = 48
+"""The length at which ``status`` cuts the label of a row, which can be an actor's name."""
 RayAddressOption = Annotated[
     str | None,
     typer.Option(envvar="RAY_ADDRESS", help="Address of the Ray cluster.", show_default="your cluster on this host"),
@@ -140,9 +142,10 @@ def _print_statuses(named: bool, console: Console, found: list[Status]) -> None:
                 *_pooled_actor_rows([member for member in found if member.pool == status.name]),
                 *_status_rows(status),
             ]
-            name = status.name if status.name.isprintable() else repr(status.name)
-            facts = [(label, printable(text)) for label, text in facts]
-            show_facts(console, name, (status.kind, ""), facts, width=max(len(fact) for fact, _ in facts) + 2)
+            name = status.name if printable(status.name) == status.name else repr(status.name)
+            facts = [(printable(label)[:MAX_LABEL_CHARS], printable(text)) for label, text in facts]
+            width = max(len(label) for label, _ in facts) + 2
+            show_facts(console, name, (printable(status.kind), ""), facts, width=width)
 
 
 def _pooled_actor_rows(members: list[Status]) -> Iterator[tuple[str, str]]:
@@ -158,20 +161,28 @@ def _pooled_actor_rows(members: list[Status]) -> Iterator[tuple[str, str]]:
 
 def _status_rows(status: Status) -> Iterator[tuple[str, str]]:
     """Yield the (label, text) rows that ``status`` prints for one actor or pool."""
+    from rayrdma.actors.replicated.spec.diagnosis import diagnose, has_current_figures, replica_label
+
+    health, warnings = diagnose(status)
+    yield "health", health
+    yield from warnings
+    is_known = has_current_figures(status)
     if status.pool:
         yield "pool", f"{status.pool} (the log and replicas below are the pool's)"
     if status.moved:
         yield "moved", f"out of its pool: {status.moved}"
     for name, why in status.objects.moved.items() if status.objects else ():
-        yield "moved", f"{name!r}: {why}"
-    silent = f", {status.silent} unreachable" if status.silent else ""
-    yield "log", f"{status.applied:,} slots, {status.memories} log copies{silent}"
+        yield "moved", f"'{name}': {why}"
+    slots = f"{status.applied:,}" if is_known or status.applied else "an unknown number of"
+    yield "log", f"{slots} slots, {status.memories} log copies"
     if status.transport:
         yield "transport", f"{status.transport}: {status.transport_reason}"
-    if limits := [replica.limit for replica in status.replicas.values() if replica and replica.limit]:
+    if not is_known:
+        yield "state", "unknown, as are the calls and messages, because no leader has reported them"
+    elif limits := [replica.limit for replica in status.replicas.values() if replica and replica.limit]:
         yield "state", f"{status.size:,} bytes (limit {min(limits):,})"
     if status.storage:
-        yield "storage", f"{status.storage}, {status.unstored:,} calls not yet stored"
+        yield "storage", f"{status.storage}, {status.unstored:,} calls not yet stored" if is_known else status.storage
     if status.version:
         yield "code", f"version {status.version}"
     for version, counts in status.tasks.older_code.items():
@@ -183,26 +194,14 @@ def _status_rows(status: Status) -> Iterator[tuple[str, str]]:
         yield "", f"rayrdma calls {shlex.quote(status.name)} lists them"
     for wait, count in tasks.awaiting.items():
         yield "waiting", f"{wait} ({count:,})"
-    for failure in tasks.failures:
-        yield "failed", failure
     if (messages := status.messages).due or messages.timers or messages.failed:
         yield "messages", f"{messages.due:,} in flight, {messages.timers:,} scheduled, {messages.failed:,} failed"
     for receiver, count, error in messages.receivers:
-        yield "waiting", f"{count:,} for {receiver!r}{error and '; '}{error}"
-    for failure in messages.failures:
-        yield "failed", failure
-    for method, reason in status.nondeterministic.items():
-        yield "method", f"{method} {reason}; its calls copy the state (see @rayrdma.step)"
-    for method, size in status.copied_bytes.items():
-        yield "slow", describe_copying(method, size)
-    for job in status.failures:
-        member = f" of {job.member!r}" if job.member and not status.pool else ""
-        yield "failing", f"{job.job}{member} (pid {job.pid}): {job.cause}"
-    if 2 * status.silent >= status.memories:
-        why = "a majority of the log copies must be reachable; if their nodes are permanently lost, so is the state"
-        yield "stalled", f"{why}: stop() the actor and create it again"
+        if not error:  # otherwise it is among the warnings
+            yield "waiting", f"{count:,} for '{receiver}'"
     for name, replica in status.replicas.items():
-        yield name.rpartition("/")[2], _describe_replica(status, replica)
+        if replica is not None and replica.process >= 0:  # the others are among the warnings
+            yield replica_label(name), _describe_replica(status, replica)
     if status.joined:
         yield "joined", f"pid {', '.join(map(str, status.joined))}"
     for since, process in reversed(status.leaders):
@@ -210,8 +209,6 @@ def _status_rows(status: Status) -> Iterator[tuple[str, str]]:
     machines = ", ".join(status.machines)
     if len(status.machines) > 1 and status.may_lose >= 0:
         yield "tolerates", f"{status.may_lose or 'no'} node failure{'s' * (status.may_lose > 1)} now"
-    if status.lacks:
-        yield "missing", status.lacks
     fatal = f"{max(1, status.may_lose + 1)}{' more' * bool(status.silent)}"
     lost = (
         f"node {machines} fails" if len(status.machines) == 1 else f"the cluster loses {fatal} of the nodes {machines}"
@@ -220,12 +217,7 @@ def _status_rows(status: Status) -> Iterator[tuple[str, str]]:
         yield "lost if", f"{lost} (recoverable from storage)" if status.storage else lost
 
 
-def _describe_replica(status: Status, replica: ReplicaStatus | None) -> str:
-    if replica is None:
-        return "not responding: the replica is starting, or its node is unreachable"
-    if replica.process < 0:
-        return f"not participating: {replica.trouble}"
+def _describe_replica(status: Status, replica: ReplicaStatus) -> str:
     lag = status.applied - replica.applied
     role = "leader" if replica.leads else f"{lag:,} {'slot' if lag == 1 else 'slots'} behind"
-    error = f"; {replica.trouble}" if replica.trouble else ""
-    return f"process {replica.process}, pid {replica.pid}, {role}, {replica.ring:.0%} of the ring in use{error}"
+    return f"process {replica.process}, pid {replica.pid}, {role}, {replica.ring:.0%} of the ring in use"

@@ -15,8 +15,8 @@ from rich.console import Console
 from rayrdma.cli.actors import RayAddressOption
 from rayrdma.cli.codes import BLOCKED
 from rayrdma.cli.options import AsJson
-from rayrdma.cli.output import print_command_result, printable
-from rayrdma.replication.inspection.display import format_duration, group_calls, without_colours
+from rayrdma.cli.output import print_command_result
+from rayrdma.replication.inspection.display import format_duration, group_calls, printable, without_colours
 from rayrdma.replication.inspection.records import CANCELLED, CANCELLING, CallInfo
 from rayrdma.replication.inspection.state import StateView
 

@@ -99,11 +99,6 @@ def _progress_log(console: Console) -> Iterator[ReportProgress]:
         reporter.join()
 
 
-def printable(line: str) -> str:
-    """Return a line with its control characters escaped, so that a user's text cannot drive the terminal."""
-    return line if line.isprintable() else "".join(each if each.isprintable() else repr(each)[1:-1] for each in line)
-
-
 def warn(line: str) -> None:
     """Print a warning on standard error. The command continues."""
     print(f"rayrdma: warning: {line}", file=sys.stderr)

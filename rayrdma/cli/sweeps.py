@@ -9,8 +9,9 @@ from typing import Annotated
 import typer
 
 from rayrdma.cli.options import check_output_path
-from rayrdma.cli.output import print_command_result, printable, progress_reporter, warn
+from rayrdma.cli.output import print_command_result, progress_reporter, warn
 from rayrdma.model.errors import UsageError
+from rayrdma.replication.inspection.display import printable
 
 from .options import (
     AsJson,

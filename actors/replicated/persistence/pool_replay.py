@@ -55,6 +55,7 @@ from rayrdma.process_state import per_process
 from rayrdma.replication.consensus.formats import LaterFormat
 from rayrdma.replication.consensus.interface import CodeUnavailable
 from rayrdma.replication.consensus.outages import downtime_ns
+from rayrdma.replication.inspection.display import printable
 from rayrdma.replication.lifecycle.replay import Replay
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass
 from rayrdma.replication.pools.pool_machine import EMPTY_POOL_SNAPSHOT, Pool
@@ -143,7 +144,7 @@ def _with_pool(function: Callable[[Pool], T], stored: StoredState, name: str) ->
 
 def format_name_list(names: Iterable[str]) -> str:
     """Return the first `MAX_LISTED_NAMES` names in sorted order as one line for an error message, or "none"."""
-    shown = [name if name.isprintable() else repr(name) for name in sorted(names)[: MAX_LISTED_NAMES + 1]]
+    shown = [name if printable(name) == name else repr(name) for name in sorted(names)[: MAX_LISTED_NAMES + 1]]
     return ", ".join(shown[:MAX_LISTED_NAMES]) + (" and more" if len(shown) > MAX_LISTED_NAMES else "") or "none"
 
 

@@ -1,12 +1,15 @@
-"""Orders and formats calls in the same way for ``rayrdma calls`` and ``rayrdma ui``."""
+"""Orders calls, and formats them and users' text, in the same way for the commands and the status page."""
 
 from __future__ import annotations
 
+import unicodedata
 from collections.abc import Iterable
 
 from rayrdma.replication.inspection.records import CANCELLING, FAILED, WAITING, CallInfo
 
 _RANKS = {FAILED: 0, CANCELLING: 1, WAITING: 2}
+JOINERS_AND_MARKS = "\u200c\u200d\u200e\u200f\u061c"
+"""Invisible characters that Persian, Indic scripts and emoji need. Unlike overrides, they cannot reverse a word."""
 
 
 def group_calls(oldest_first: Iterable[CallInfo]) -> list[list[CallInfo]]:
@@ -28,6 +31,21 @@ def format_duration(seconds: float) -> str:
         if seconds >= 2 * size:
             return f"{seconds / size:.0f} {unit}"
     return f"{max(0, seconds):.0f} s"
+
+
+def printable(text: str, keep: str = "") -> str:
+    """Return a text with its control characters and lone surrogates escaped, except those in ``keep``.
+
+    A user's text then cannot drive a terminal, or hide a part of itself.
+    """
+    if text.isprintable():
+        return text
+    keep += JOINERS_AND_MARKS
+    return "".join(
+        # Python counts only ASCII's space as printable, but Japanese has its own.
+        each if each.isprintable() or each in keep or unicodedata.category(each) == "Zs" else repr(each)[1:-1]
+        for each in text
+    )
 
 
 def without_colours(text: str) -> str:
