@@ -43,15 +43,20 @@ def named() -> set[tuple[str, str]]:
     }
 
 
-def exported(ports: list[int]) -> set[tuple[str, str]]:
-    """Each metric of ours that the nodes with these ports export now, with each of its labels."""
+def scrape(ports: list[int]) -> set[tuple[str, str, str]]:
+    """Each metric of ours that the nodes with these ports export now, with each of its labels and its value."""
     text, token = "", Path(os.environ["RAY_AUTH_TOKEN_PATH"]).read_text()  # from 2.61 Ray asks for it here, too
     for port in ports:
         request = Request(f"http://127.0.0.1:{port}/metrics", headers={"Authorization": f"Bearer {token}"})
         with build_opener(ProxyHandler({})).open(request) as answer:
             text += answer.read().decode()
     samples = re.findall(rf"^({METRIC})\{{(.*)\}}", text, re.MULTILINE)
-    return {(metric, label) for metric, labels in samples for label in re.findall(r'(\w+)="[^"]', labels)}
+    return {(metric, *label) for metric, labels in samples for label in re.findall(r'(\w+)="([^"]+)"', labels)}
+
+
+def exported(ports: list[int]) -> set[tuple[str, str]]:
+    """The result of `scrape` without the labels' values."""
+    return {(metric, label) for metric, label, _ in scrape(ports)}
 
 
 def expect_all_exported(ports: list[int]) -> None:

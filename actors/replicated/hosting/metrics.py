@@ -6,6 +6,8 @@ import time
 
 from ray.util.metrics import Counter, Gauge
 
+from rayrdma.actors.replicated.common.metric_labels import metric_label
+from rayrdma.actors.replicated.spec.diagnosis import has_current_figures
 from rayrdma.actors.replicated.spec.status import Status
 
 FAILOVER_WINDOW_S = 15 * 60
@@ -42,31 +44,41 @@ class StatusMetrics:
         self._last_leader_change_at = 0.0
 
     def update(self, status: Status) -> None:
-        """Update the metrics from a status. Each leader change is counted only once."""
+        """Update the metrics from a status, except those that it does not know. Each leader change counts once."""
         for name, replica in status.replicas.items():
             if replica is not None:
-                tags = {"object": status.name, "replica": name}
+                tags = _tags(status, replica=name)
+                # A replica that does not participate reports slot 0, so that the alert on its lag fires.
                 self._applied.set(replica.applied, tags)
                 self._lag.set(status.applied - replica.applied, tags)
                 self._ring.set(replica.ring, tags)
-        self._may_lose.set(status.may_lose, {"object": status.name})
-        self._failing.set(len(status.failures), {"object": status.name})
-        self._due.set(status.messages.due, {"object": status.name})
-        if status.leader is not None or status.joined:  # a replica that is starting reports too few
-            self._failed.set(status.tasks.failed + status.messages.failed, {"object": status.name})
+        tags = _tags(status)
+        self._may_lose.set(status.may_lose, tags)
+        self._failing.set(len(status.failures), tags)
+        self._recent_failovers.set(recent_failovers(status, time.time()), tags)
+        for changed_at, _ in status.leaders:
+            if changed_at > self._last_leader_change_at:
+                self._failovers.inc(1, tags)
+                self._last_leader_change_at = changed_at
+        if has_current_figures(status):
+            self._update_figures(status)
+
+    def _update_figures(self, status: Status) -> None:
+        tags = _tags(status)
+        self._due.set(status.messages.due, tags)
+        self._failed.set(status.tasks.failed + status.messages.failed, tags)
+        if status.storage:
+            self._unstored.set(status.unstored, tags)
         if (objects := status.objects) is not None:
             for kind, count in (dict.fromkeys(self._counts_by_class, 0) | objects.kinds).items():
-                self._pooled_actors.set(count, {"object": status.name, "kind": kind})
-            self._moved.set(len(objects.moved), {"object": status.name})
+                self._pooled_actors.set(count, _tags(status, kind=kind))
+            self._moved.set(len(objects.moved), tags)
             self._counts_by_class = objects.kinds
         methods = dict.fromkeys(status.nondeterministic, 1) or {"none": 0}  # so that the metric always exists
         for method, value in (dict.fromkeys(self._reported_methods, 0) | methods).items():
-            self._nondeterministic.set(value, {"object": status.name, "method": method})
+            self._nondeterministic.set(value, _tags(status, method=method))
         self._reported_methods = methods
-        if status.storage:
-            self._unstored.set(status.unstored, {"object": status.name})
-        self._recent_failovers.set(recent_failovers(status, time.time()), {"object": status.name})
-        for changed_at, _ in status.leaders:
-            if changed_at > self._last_leader_change_at:
-                self._failovers.inc(1, {"object": status.name})
-                self._last_leader_change_at = changed_at
+
+
+def _tags(status: Status, **others: str) -> dict[str, str]:
+    return {key: metric_label(text) for key, text in {"object": status.name, **others}.items()}
