@@ -135,16 +135,17 @@ def actor_names() -> set[str]:
     return {actor["name"] for actor in list_named_actors(all_namespaces=True) if actor["namespace"] == NAMESPACE}
 
 
-def actors_of(name: str, parts: str) -> dict[str, Any]:
+def actors_of(name: str, parts: str, listed: Collection[str] | None = None) -> dict[str, Any]:
     """Return the handles of the Ray actors that belong to a replicated actor, keyed and sorted by Ray actor name.
 
     Args:
         name: the replicated actor's name, with which the names of its Ray actors start.
         parts: a regular expression for the rest of those names.
+        listed: recent names from `actor_names` that include this actor's. Otherwise the whole cluster is listed.
     """
     pattern = re.compile(re.escape(name) + parts)
     found = {}
-    for actor in sorted(filter(pattern.fullmatch, actor_names())):
+    for actor in sorted(filter(pattern.fullmatch, actor_names() if listed is None else listed)):
         with contextlib.suppress(ValueError):  # the actor died permanently after it was listed
             found[actor] = ray.get_actor(actor, namespace=NAMESPACE)
     return found

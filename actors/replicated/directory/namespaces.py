@@ -16,10 +16,17 @@ ANONYMOUS_NAMESPACE = re.compile(r"\w{8}(-\w{4}){3}-\w{12}")
 """Matches the random namespace that Ray gives to a job that has not specified one."""
 
 
+def running_actors() -> dict[str, list[str]]:
+    """Return the names of the Ray actors that host each running stand-alone actor and pool, by its full name."""
+    hosts: dict[str, list[str]] = {}
+    for name in sorted(names := actor_names()):
+        hosts.setdefault(re.sub(r"/(replica|memory)-\d+$", "", name), []).append(name)
+    return {name: listed for name, listed in hosts.items() if name in names and _is_gateway(name)}
+
+
 def running_actor_names() -> list[str]:
     """Return the full names of all running stand-alone actors and pools, without their helper Ray actors."""
-    names = (name for name in actor_names() if not re.search(r"/(replica|memory)-\d+$", name))
-    return [name for name in sorted(names) if _is_gateway(name)]
+    return [*running_actors()]
 
 
 def _is_gateway(name: str) -> bool:

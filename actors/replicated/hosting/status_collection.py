@@ -10,7 +10,7 @@ from ray.exceptions import ActorUnschedulableError, GetTimeoutError, RayActorErr
 
 from rayrdma.actors.process.omega import is_process_dead
 from rayrdma.actors.ray_support.head import head
-from rayrdma.actors.ray_support.nodes import actors_of, addresses, draining
+from rayrdma.actors.ray_support.nodes import actor_names, actors_of, addresses, draining
 from rayrdma.actors.replicated.caller.refs.ray_actors import gateways_of
 from rayrdma.actors.replicated.node.log_directory import LogDirectory
 from rayrdma.actors.replicated.node.port_check import probe_port
@@ -39,14 +39,18 @@ VITAL_JOBS = JOURNAL_JOB, SETTLE_JOB, STUCK_JOB
 """While one of these jobs fails, accepted work is not stored or does not continue, so the actor is not healthy."""
 
 
-def collect_status(name: str, spec: ActorSpec, log_directory: LogDirectory, members: str) -> Status:
+def collect_status(
+    name: str, spec: ActorSpec, log_directory: LogDirectory, members: str, listed: Collection[str] | None = None
+) -> Status:
     """Return an actor's status, collected from those of its Ray actors that respond in time.
 
     Args:
         members: which of a pool's members to include: an actor id, `ALL_MEMBERS`, or empty for none.
+        listed: the names of the actor's Ray actors, if the caller has just listed them.
     """
+    listed = actor_names() if listed is None else listed
     node_addresses = addresses()
-    responses = query_replicas(name, spec, members)
+    responses = query_replicas(name, spec, members, listed)
     replicas = [replica for reported in responses.values() for replica in reported or ()]
     pids = {log_directory.membership.pid(process) or 0 for process in log_directory.membership.registered()}
     pids -= {replica.pid for replica in replicas}
@@ -66,7 +70,8 @@ def collect_status(name: str, spec: ActorSpec, log_directory: LogDirectory, memb
     usable_nodes = {share.machine for share in log_directory.segments.shares} & node_addresses.keys() - draining()
     all_hosting = None not in responses.values() and all(replica.process != NOT_PARTICIPATING for replica in replicas)
     has_leader = not spec.replicas or bool(joined) or any(replica.leads for replica in replicas)
-    failures = _failures_of(name, spec, {actor for actor, reported in responses.items() if reported is not None})
+    responsive = [actor for actor, reported in responses.items() if reported is not None]
+    failures = _failures_of(name, spec, responsive, listed)
     if log_directory.segments.transport != VERBS:  # after a fallback, a broken device no longer affects the actor
         failures = tuple(failure for failure in failures if not failure.job.startswith(RDMA_JOB))
     is_healthy = (
@@ -114,11 +119,13 @@ def _recent_leaders(histories: list[tuple[tuple[float, int], ...]]) -> tuple[tup
     return max(current, key=lambda history: (len(history), history[-1]))
 
 
-def _failures_of(name: str, spec: ActorSpec, responsive: Collection[str]) -> tuple[Failure, ...]:
+def _failures_of(
+    name: str, spec: ActorSpec, responsive: Collection[str], listed: Collection[str]
+) -> tuple[Failure, ...]:
     """Return the background jobs that are failing in the named gateways and in the actor's memory actors."""
-    actors = [gateway for actor, gateway in gateways_of(name).items() if actor in responsive]
+    actors = [*gateways_of(name, responsive).values()]
     if spec.has_memory_actors:  # they run the TCP servers and a pool's watchdogs
-        actors += actors_of(name, r"/memory-\d+").values()
+        actors += actors_of(name, r"/memory-\d+", listed).values()
     return collect_failures(actors)
 
 
@@ -143,9 +150,11 @@ def _has_enough_replicas(spec: ActorSpec, replicas: list[ReplicaStatus], log_dir
     return len(replicas) >= (min(LARGE_STATE_REPLICAS, spec.replicas) if large else spec.replicas)
 
 
-def query_replicas(name: str, spec: ActorSpec, members: str = "") -> dict[str, list[ReplicaStatus] | None]:
+def query_replicas(
+    name: str, spec: ActorSpec, members: str = "", listed: Collection[str] | None = None
+) -> dict[str, list[ReplicaStatus] | None]:
     """Return each gateway's result of `replicas`, by Ray actor name. None means that it did not respond in time."""
-    calls = {actor: gateway.replicas.remote(members) for actor, gateway in gateways_of(name).items()}
+    calls = {actor: gateway.replicas.remote(members) for actor, gateway in gateways_of(name, listed).items()}
     ray.wait(
         list(calls.values()),
         num_returns=len(calls),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Any
 
 import ray
@@ -25,10 +26,10 @@ def hosts_leader(gateway: Any, timeout: float) -> bool:
         return False
 
 
-def gateways_of(name: str) -> dict[str, Any]:
-    """Return a replicated actor's gateways, by Ray actor name, with the manager first."""
+def gateways_of(name: str, listed: Collection[str] | None = None) -> dict[str, Any]:
+    """Return a replicated actor's gateways, by Ray actor name, with the manager first. See `actors_of`."""
     forks.require_ray()
-    return actors_of(name, GATEWAY_SUFFIX)
+    return actors_of(name, GATEWAY_SUFFIX, listed)
 
 
 def stop_helper_actors(name: str, manager: Any = None) -> None:
