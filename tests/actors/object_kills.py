@@ -185,7 +185,7 @@ class ObjectKills:
             memory = folder.segments.attach(rng.choice(folder.segments.active_set.memories))
         elif kind in ("gateway", "manager"):
             gateways = tally._info.gateways
-            _, _, pid = ray.get((gateways.manager if kind == "manager" else gateways.current()).describe.remote(FORMAT))
+            pid = ray.get((gateways.manager if kind == "manager" else gateways.current()).describe.remote(FORMAT))[2]
         else:
             pid = rng.choice([replica.pid for replica in replicas if replica.leads == (kind == "leader")])
         time.sleep(rng.random() / 10)  # at no special moment

@@ -22,6 +22,7 @@ import msgspec
 import ray
 
 import rayrdma.version
+from rayrdma.actors.process.omega import pid_namespace
 from rayrdma.actors.ray_support.head import head
 from rayrdma.actors.ray_support.nodes import this_node_id
 from rayrdma.actors.replicated.caller.sessions.blocking import LogClient
@@ -97,8 +98,8 @@ class Gateway:
     @ray_method(concurrency_group=CALLS_GROUP)  # type: ignore[untyped-decorator]
     def describe(
         self, format: int, with_initial_state: bool = False
-    ) -> tuple[ActorSpec | EnvironmentProblem | str, str, int]:
-        """Return the actor's spec, or the error that a lookup should raise, with this gateway's node id and pid.
+    ) -> tuple[ActorSpec | EnvironmentProblem | str, str, int, str]:
+        """Return the actor's spec or a lookup's error, and this gateway's node id, pid and PID namespace.
 
         Args:
             format: the caller's format number. If it differs from this process's, a string that names this rayrdma
@@ -106,15 +107,15 @@ class Gateway:
             with_initial_state: whether the spec should include the actor's initial state, which may be large.
         """
         if format != FORMAT:
-            return f"{VERSION} (format {FORMAT})", this_node_id(), os.getpid()
+            return f"{VERSION} (format {FORMAT})", this_node_id(), os.getpid(), pid_namespace()
         if (refusal := self._check_lookup()) is not None:
-            return refusal, this_node_id(), os.getpid()
+            return refusal, this_node_id(), os.getpid(), pid_namespace()
         replica = self._replica  # read once, because another thread may remove the replica
         current_version = replica.version if replica is not None else b""
         spec = self._spec if with_initial_state else replace(self._spec, first=b"")
         # Once the log has left this node, report no node, so that local callers prefer another gateway.
         node = "" if self._log_directory.vacated else this_node_id()
-        return spec.upgraded(current_version), node, os.getpid()
+        return spec.upgraded(current_version), node, os.getpid(), pid_namespace()
 
     @ray_method(concurrency_group=STATUS_GROUP)  # type: ignore[untyped-decorator]
     def spread(self, instance_id: str, nodes: tuple[str, ...]) -> None:
@@ -281,9 +282,9 @@ class Gateway:
         end_running_call(self._log_directory.path, call, call_id, None)
 
     @ray_method(concurrency_group=STATUS_GROUP)  # type: ignore[untyped-decorator]
-    def status(self, members: str = "") -> Status:
-        """Return the actor's status. `collect_status` describes the argument."""
-        return collect_status(self._name, self._spec, self._current_directory(), members)
+    def status(self, members: str = "", listed: list[str] | None = None) -> Status:
+        """Return the actor's status. `collect_status` describes the arguments."""
+        return collect_status(self._name, self._spec, self._current_directory(), members, listed)
 
     @ray_method(concurrency_group=STATUS_GROUP)  # type: ignore[untyped-decorator]
     def expect_replica(self) -> None:

@@ -80,6 +80,7 @@ class LogDirectory:
             return
         shutil.rmtree(self.path, ignore_errors=True)
         create_swept_directory(self.path, owner_pid)
+        self.membership.record_pid_namespace()
         self.segments.write_shape(shape, max_processes)
 
     def add_memory_set(

@@ -4,6 +4,10 @@ A *process id* identifies a replica within the log and is unrelated to the opera
 range of ids. A replica claims one by locking the file ``<id>.lock``, so the kernel frees the id when the replica dies.
 The file ``leader`` names the latest known leader, which saves new callers a redirect.
 
+A directory belongs to one PID namespace, that of the node's Ray workers. Its files name processes by pid, and readers
+watch and kill those. Another container may share /dev/shm, but there the same pids name strangers. Its processes
+therefore see no ids here: they call the actor as if from another node, and cannot hold a replica.
+
 Locks: there are only file locks. A claim first locks the file ``lives``, which counts incarnations, and then tries the
 ids' locks without blocking.
 """
@@ -19,7 +23,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from rayrdma.actors.process.omega import is_process_dead, is_process_running
+from rayrdma.actors.process.omega import is_process_dead, is_process_running, pid_namespace
 from rayrdma.actors.process.robust_mutex import RobustMutex
 from rayrdma.actors.replicated.node.errors import DirectoryGone
 from rayrdma.actors.replicated.node.metadata import write_metadata
@@ -27,6 +31,7 @@ from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.transports.ownership import UntrustedPath, read_private
 
+PID_NAMESPACE_FILE = "pid-namespace"
 _decode_id_range = msgspec.msgpack.Decoder(tuple[int, int]).decode
 
 
@@ -57,13 +62,26 @@ class Membership:
     def __init__(self, path: Path) -> None:
         self._path, self._server_pid = path, 0
 
+    def record_pid_namespace(self) -> None:
+        """Record that the pids in this new directory are those of the caller's namespace."""
+        write_metadata(self._path / PID_NAMESPACE_FILE, pid_namespace())
+
+    @property
+    def is_in_other_pid_namespace(self) -> bool:
+        """Whether the directory's pids mean nothing to this process."""
+        try:
+            return msgspec.msgpack.decode(read_private(self._path / PID_NAMESPACE_FILE), type=str) != pid_namespace()
+        except FileNotFoundError:  # the directory is gone, and so holds no pids
+            return False
+
     @cached_property
     def ids(self) -> range:
-        """The process ids that belong to this node. Empty if the node hosts no part of the log."""
+        """The process ids that belong to this node. Empty if it hosts no part of the log in this PID namespace."""
         try:
-            return range(*_decode_id_range(read_private(self._path / "ids")))
+            ids = range(*_decode_id_range(read_private(self._path / "ids")))
         except FileNotFoundError:
             return range(0)
+        return range(0) if self.is_in_other_pid_namespace else ids
 
     @property
     def has_ids(self) -> bool:

@@ -113,7 +113,9 @@ class ActorRef:
         actor may have stopped since.
         """
         try:
-            if LogDirectory(self._given_home).segments.has_active_set:
+            given = LogDirectory(self._given_home)
+            # Nodes in containers may share /dev/shm, so the directory may be that of another node.
+            if given.segments.has_active_set and not given.membership.is_in_other_pid_namespace:
                 return self._given_home
         except UntrustedPath:  # another user owns the directory; with Ray, the actor is still reachable over TCP
             if not ray.is_initialized():
@@ -124,9 +126,14 @@ class ActorRef:
         """Return the actor's shared-memory directory on this node.
 
         Raises:
-            EnvironmentProblem: this node hosts no part of the actor.
+            EnvironmentProblem: this node hosts no part of the actor, or does so in another PID namespace.
         """
         log_directory = LogDirectory(self._home)
+        if log_directory.membership.is_in_other_pid_namespace:
+            raise EnvironmentProblem(
+                f"{self.name!r} runs in another PID namespace; to join it, run this program in the container of its "
+                "Ray node, or share that container's PID namespace"
+            )
         if not (log_directory.segments.has_active_set and log_directory.membership.ids):
             raise EnvironmentProblem(f"{self.name!r} is on another node; only processes on that node can join it")
         return log_directory
@@ -138,7 +145,7 @@ class ActorRef:
         if (shared := shared_session_pool(self.spec.birth)) is not None:
             return shared
         directory_name = self._home
-        # Fall back to TCP if the actor is on another node or belongs to another user.
+        # Fall back to TCP if the actor is on another node, in another container, or belongs to another user.
         with contextlib.suppress(EnvironmentProblem, PermissionError):
             self.log_directory()
             return local_session_pool(self.name, self.spec.birth, directory_name)
@@ -309,9 +316,11 @@ def find_global_actor(name: str, running: Collection[str]) -> ActorRef | None:
     return ref if ref is not None and ref.spec.namespace is None else None
 
 
-def find_running_actor(name: str) -> ActorRef:
+def find_running_actor(name: str, listed: Collection[str] | None = None) -> ActorRef:
     """Return a reference to the running stand-alone actor or pool with this full name.
 
+    Args:
+        listed: the names of its Ray actors, if the caller has just listed them.
     Raises:
         UsageError: the caller is a replicated method.
         ValueError: no such actor is running. `ray.get_actor` raises the same type.
@@ -323,7 +332,7 @@ def find_running_actor(name: str) -> ActorRef:
         manager = ray.get_actor(name, namespace=NAMESPACE)
     except ValueError as error:
         raise ValueError(f"there is no replicated actor {name!r}") from error
-    return ref_from_gateways(name, GatewaySelector(name, manager))
+    return ref_from_gateways(name, GatewaySelector(name, manager, listed))
 
 
 def _without_variables(spec: ActorSpec) -> ActorSpec:

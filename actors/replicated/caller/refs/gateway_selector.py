@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import contextlib
 import time
+from collections.abc import Collection
 from enum import IntEnum
 from typing import Any, NamedTuple
 
 import ray
 from ray.exceptions import ActorUnschedulableError, RayActorError, RayError
 
-from rayrdma.actors.process.omega import is_process_running
+from rayrdma.actors.process.omega import is_process_running, pid_namespace
 from rayrdma.actors.ray_support.head import get, head
 from rayrdma.actors.ray_support.nodes import NAMESPACE, connection, this_node_id
 from rayrdma.actors.replicated.caller.refs.ray_actors import gateways_of
@@ -54,7 +55,7 @@ class GatewayCandidate(NamedTuple):
 
     Attributes:
         actor: the gateway's Ray actor handle.
-        pid: the gateway's process id, or 0 if it is on another node.
+        pid: the gateway's process id, or 0 if it is on another node or in another PID namespace.
     """
 
     actor: Any
@@ -67,6 +68,7 @@ class GatewaySelector:
     Args:
         name: the actor's full name.
         manager: the Ray actor handle of the actor's manager.
+        listed: the names of the actor's Ray actors, if the caller has just listed them.
     Attributes:
         spec: the actor's spec, as a gateway last reported it.
         connection: identifies the connection to Ray through which the gateways were found.
@@ -77,19 +79,19 @@ class GatewaySelector:
 
     spec: ActorSpec
 
-    def __init__(self, name: str, manager: Any) -> None:
+    def __init__(self, name: str, manager: Any, listed: Collection[str] | None = None) -> None:
         self.name = name
         self.manager = manager
         self._next_check_at = 0.0
         self._replica_gateways: list[Any] = []
         self._is_dead = False
-        self.select()
+        self.select(listed=listed)
         self.connection = connection()
         self._log_directory = LogDirectory(self.spec.shared_memory_name(name, this_node_id()))
 
     @property
     def is_local(self) -> bool:
-        """Whether the selected gateway is on this node."""
+        """Whether the selected gateway is on this node, and in this PID namespace."""
         return bool(self._selected.pid)
 
     @property
@@ -142,11 +144,12 @@ class GatewaySelector:
             time.sleep(QUERY_RETRY_DELAY_S)
         raise ActorStopped
 
-    def select(self, timeout: float | None = None) -> None:
+    def select(self, timeout: float | None = None, listed: Collection[str] | None = None) -> None:
         """Query all gateways, and select the one with the best `GatewayRank` among those that respond.
 
         Args:
             timeout: seconds after which to keep the current gateway if none has responded. None waits for a response.
+            listed: as for the constructor.
         Raises:
             RayActorError: the manager is dead, so the actor no longer exists.
             ManagerUnavailable: the manager cannot restart yet, and no other gateway responds.
@@ -158,7 +161,8 @@ class GatewaySelector:
         pending = {self.manager.describe.remote(format=FORMAT): self.manager}
         # Listing the gateways needs Ray's head. If it is down, reuse the known ones, so that calls keep working.
         if head().is_reachable():
-            self._replica_gateways = [actor for name, actor in gateways_of(self.name).items() if name != self.name]
+            gateways = gateways_of(self.name, listed)
+            self._replica_gateways = [actor for name, actor in gateways.items() if name != self.name]
         # No retries: Ray prints a warning for each retry, and a dead replica host can simply be skipped.
         for actor in self._replica_gateways:
             pending[actor.describe.options(max_task_retries=0).remote(format=FORMAT)] = actor
@@ -172,7 +176,7 @@ class GatewaySelector:
                 break
             actor = pending.pop(ready[0])
             try:
-                description, node, *pid = ray.get(ready[0])
+                description, node, *process = ray.get(ready[0])  # other releases report less
             except (RayActorError, ActorUnschedulableError) as error:
                 if actor is not self.manager:
                     continue
@@ -191,14 +195,15 @@ class GatewaySelector:
             deadline = deadline or monotonic() + (
                 SINGLE_NODE_SELECTION_WINDOW_S if len(self.spec.machines) == 1 else MULTI_NODE_SELECTION_WINDOW_S
             )
-            is_local = node == this_node_id()
+            # A driver in another container, or behind Ray Client, has the node's id but cannot use its pids.
+            is_local = node == this_node_id() and process[1:] == [pid_namespace()]
             is_manager = actor is self.manager
             local_rank, remote_rank = (
                 (GatewayRank.LOCAL_MANAGER, GatewayRank.REMOTE_MANAGER)
                 if is_manager
                 else (GatewayRank.LOCAL_REPLICA, GatewayRank.REMOTE_REPLICA)
             )
-            candidate = GatewayCandidate(actor, pid[0] if is_local else 0)
+            candidate = GatewayCandidate(actor, process[0] if is_local else 0)
             found.setdefault(local_rank if is_local else remote_rank, candidate)
         if unavailable is not None and not found and timeout is None:
             raise unavailable
