@@ -79,6 +79,7 @@ class MockModel(BaseHTTPRequestHandler):
 model = HTTPServer(("127.0.0.1", 0), MockModel)
 threading.Thread(target=model.serve_forever, daemon=True).start()
 
+ray.init("local")  # a PID from another node would name a stranger here
 agent = Agent.remote(f"http://127.0.0.1:{model.server_port}")
 answer = agent.run.remote("My lamp arrived broken.")
 print(f"agent: {agent.next_question()}")

@@ -1,5 +1,7 @@
 import os
 
+import ray
+
 import rayrdma
 
 
@@ -9,6 +11,7 @@ class Inventory(dict):
         self[item] = self.get(item, 0) + n
 
 
+ray.init("local")  # a PID from another node would name a stranger here
 inventory = Inventory.remote()
 inventory.add("apple", 3)
 os.kill(inventory.status().leader.pid, 9)

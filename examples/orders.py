@@ -78,7 +78,7 @@ class Orders:
 if len(sys.argv) < 2:
     sys.exit(__doc__)
 folder, *items = sys.argv[1:]
-ray.init(log_to_driver=False, logging_level="error")
+ray.init("local", log_to_driver=False, logging_level="error")  # a PID from another node would name a stranger here
 rayrdma.init(storage_path=folder)
 account = Account.options(name="account", get_if_exists=True).remote(50)
 orders = Orders.options(name="orders", get_if_exists=True).remote(account)

@@ -29,7 +29,8 @@ class ParameterStore:
         return self.weights
 
 
-ray.init(include_dashboard=False, log_to_driver=False, logging_level="error")
+# Never join a cluster: a PID from another node would name a stranger here.
+ray.init("local", include_dashboard=False, log_to_driver=False, logging_level="error")
 store = ParameterStore.options(name="parameters").remote(1000)
 steps = [store.push.remote(np.ones(1000)) for _ in range(100)]
 os.kill(store.status().leader.pid, signal.SIGKILL)

@@ -114,7 +114,7 @@ def kill():
 
 
 requests, port = (int(word) for word in [*sys.argv[1:], *("30000", "8000")[len(sys.argv) - 1 :]])
-ray.init(log_to_driver=False, logging_level="error")
+ray.init("local", log_to_driver=False, logging_level="error")  # a PID from another node would name a stranger here
 board = Board.remote()
 serve.start(http_options={"port": port})
 serve.run(Service.bind(board))

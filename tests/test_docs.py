@@ -214,7 +214,7 @@ def run_in_shell(page: str, directory: Path) -> tuple[str, str]:
 @pytest.mark.slow
 def test_getting_started_prints_what_the_page_says(on_ray: str, tmp_path: Path) -> None:
     (program,) = re.findall(r"```python\n(.*?)```", PAGES["guides/start.md"], re.DOTALL)
-    (tmp_path / "shop.py").write_text(program)
+    (tmp_path / "shop.py").write_text(program.replace('ray.init("local")', ""))  # use the shared Ray
     printed, shown = run_in_shell("guides/start.md", tmp_path)
     # Ray's report of the killed worker may come in between, even before the end of a line.
     assert re.findall(r"(?m)(?:before|after) the kill: \d+|^\d+$", printed) == shown.splitlines(), printed

@@ -30,6 +30,20 @@ def run(name: str, folder: Path, *arguments: str) -> str:
     return finished.stdout
 
 
+@pytest.fixture
+def own_ray(authenticated: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """For an example that starts a Ray of its own."""
+    monkeypatch.setenv("RAY_TMPDIR", str(authenticated))
+
+
+def test_an_example_that_kills_another_process_joins_no_cluster() -> None:
+    """There, the PID could be that of another node, and name a stranger on this one."""
+    programs = {path.name: path.read_text() for path in EXAMPLES.rglob("*.py")}
+    killers = {name: text for name, text in programs.items() if re.search(r"os\.kill\((?!os\.getpid)", text)}
+    assert killers
+    assert [name for name, text in killers.items() if 'ray.init("local"' not in text] == []
+
+
 def test_own_protocol(tmp_path: Path) -> None:
     lines = run("own_protocol.py", tmp_path).splitlines()
     assert lines[0] == "nothing crashed: decided after 1000 rounds; 3 of 3 processes decided 'red'"
@@ -122,7 +136,8 @@ def test_what_survives_its_processes(on_ray: str, name: str, says: list[str], tm
 @pytest.mark.live
 def test_the_readme_shows_the_output_of_its_example(on_ray: str, tmp_path: Path) -> None:
     program = tmp_path / "inventory.py"
-    program.write_text((EXAMPLES / program.name).read_text() + "inventory.stop()\n")  # the shared Ray outlives it
+    on_shared_ray = (EXAMPLES / program.name).read_text().replace('ray.init("local")', "")  # which saves its start
+    program.write_text(on_shared_ray + "inventory.stop()\n")
     (here := tmp_path / "here").mkdir()
     # Ray's report of the killed worker can share a line with the example's output.
     lines = re.findall(r"apples after the kill: \d+", run(str(program), here))
@@ -152,11 +167,7 @@ def test_a_replay_buffer_survives_its_cluster(private: tuple[str, Path], tmp_pat
 
 @pytest.mark.slow
 @pytest.mark.live
-def test_orders_are_charged_shipped_and_reminded_of(
-    authenticated: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv("RAY_ADDRESS", "local")  # each run starts a Ray of its own
-    monkeypatch.setenv("RAY_TMPDIR", str(authenticated))
+def test_orders_are_charged_shipped_and_reminded_of(own_ray: None, tmp_path: Path) -> None:
     here = tmp_path / "here"
     here.mkdir()
     shop = str(tmp_path / "shop")
@@ -177,7 +188,7 @@ def test_a_scheduler_finishes_across_a_kill_and_a_restart_of_ray(private: tuple[
 
 @pytest.mark.slow
 @pytest.mark.live
-def test_an_agent_finishes_across_a_kill_and_repeats_no_request(on_ray: str, tmp_path: Path) -> None:
+def test_an_agent_finishes_across_a_kill_and_repeats_no_request(own_ray: None, tmp_path: Path) -> None:
     assert re.findall(r"(?:model|agent|person, after the kill): .*", run("agent.py", tmp_path)) == [
         "model: {'price_of': 'lamp'}",
         "model: {'question': 'May I refund $45?'}",
@@ -190,7 +201,7 @@ def test_an_agent_finishes_across_a_kill_and_repeats_no_request(on_ray: str, tmp
 
 @pytest.mark.slow
 @pytest.mark.live
-def test_a_web_service_loses_no_count(on_ray: str, tmp_path: Path) -> None:
+def test_a_web_service_loses_no_count(own_ray: None, tmp_path: Path) -> None:
     said = run("quota.py", tmp_path, "300", str(free_port()))
     assert re.search(r"(?m)^300 of 300 requests were granted, 300 are counted; [1-9]\d* kills$", said), said
 

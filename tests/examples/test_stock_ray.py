@@ -53,7 +53,9 @@ def test_jobs_and_clients_work_with_rays_own_workers(authenticated):
     ports = f"--dashboard-port={dashboard}", f"--dashboard-agent-listen-port={agent}"
     with heads.head(authenticated, *ports, f"--ray-client-server-port={client}"):
         wait_for(lambda: heads.is_listening(agent), "the agent that runs jobs", heads.START_TIMEOUT_S)
-        assert "apples after the kill: 3" in submit("inventory.py")
+        as_job = authenticated / "inventory.py"  # this cluster has one node, so its PIDs are safe to use
+        as_job.write_text((EXAMPLES / as_job.name).read_text().replace('ray.init("local")', ""))
+        assert "apples after the kill: 3" in submit(as_job)
         assert "sweep  40 runs, 40 of them new" in submit("-m", *readme_sweep(1), "--out", authenticated / "own")
         assert "decided: 400 of 1000 processes decided" in submit("thousand.py")
         outputs = (run(sys.executable, "-c", CLIENT, f"ray://127.0.0.1:{client}") for _ in range(CLIENT_ATTEMPTS))

@@ -128,7 +128,7 @@ class ReplicaStatus(msgspec.Struct, frozen=True):
 
     Attributes:
         process: the replica's process id in the log; -1 if it is not participating, in which case ``trouble`` says why.
-        pid: the replica's operating-system process id.
+        pid: the replica's operating-system process id. On another node or in another container, it names a stranger.
         leads: whether the replica is the leader.
         applied: the last log slot that the replica has applied.
         ring: the fraction of the log's ring buffer that is in use, from 0 to 1. At 1, calls wait for a snapshot.
