@@ -1,4 +1,6 @@
-"""The README's sweep as a job on three nodes, which loses its driver and then two nodes."""
+"""Sweeps on three nodes, while their driver is killed, and while nodes join and leave."""
+
+from collections import Counter
 
 import pandas
 import pytest
@@ -76,3 +78,73 @@ def test_it_continues_with_the_points_that_were_in_flight(tmp_path):
     assert (table.first_messages >= table.processes).all()
     # Each survivor accesses its neighbours' memories. The torus of 2 x 5 has only three of them.
     assert [*table.connections / (table.processes - table.crashed)] == [2, 2, 2, 3, 4, 4, 4, 4, 4]
+
+
+GATED = """
+import os, socket, time
+from rayrdma import Protocol
+
+class Gated(Protocol):
+    name, needs_memories, elects = "gated", False, False
+
+    @classmethod
+    def tolerates(cls, n, m):
+        with open(os.environ["FOLDER"] + "/starts", "a") as file:
+            print(n, socket.gethostname()[-1], file=file)
+        while not os.path.exists(os.environ["FOLDER"] + "/gate"):
+            time.sleep(0.1)
+        return super().tolerates(n, m)
+
+    async def propose(self, value):
+        self.process.decide("v0")
+"""
+ELASTIC = """
+import sys, time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+import ray, rayrdma
+from ray.autoscaler.v2.sdk import get_cluster_status
+from rayrdma.actors.laboratory.ray_tasks import NODE_POLL_INTERVAL_S
+from tests.actors.leftovers import wait_for
+from tests.machines.hosts import act, tell
+
+folder = Path(sys.argv[1])
+address = ray.init(log_to_driver=False, runtime_env={"env_vars": {"FOLDER": str(folder)}})["gcs_address"]
+
+def starts():
+    return [line.split() for line in (folder / "starts").read_text().splitlines()]
+
+def demand():
+    return get_cluster_status(address).resource_demands.ray_task_actor_demand
+
+(folder / "starts").touch()
+with ThreadPoolExecutor() as threads:
+    sweep = threads.submit(rayrdma.Sweep([f"{folder}/gated.py:Gated"], processes=range(1, 7)).run, folder / "out")
+    try:
+        wait_for(lambda: len(starts()) == 2, "a point on each node", 240)
+        wait_for(demand, "demand that an autoscaler can see", 60)
+        act("join 2")
+        wait_for(lambda: len(starts()) == 3, "a point on the new node", 240)
+        act("kill 1")
+        wait_for(lambda: not all(node["Alive"] for node in ray.nodes()), "Ray to notice the loss", 240)
+        time.sleep(3 * NODE_POLL_INTERVAL_S)  # for the sweep to notice it too, while its other points still run
+        tell(starts())
+    finally:
+        (folder / "gate").touch()
+    result = sweep.result(timeout=240)
+tell(starts())
+tell([result.verdicts, result.retries])
+"""
+
+
+def test_it_uses_a_node_that_joins_and_repeats_only_the_point_of_a_lost_one(tmp_path):
+    (tmp_path / "gated.py").write_text(GATED)
+    with hosts.machines(BARE="1"):
+        for machine in "01":
+            hosts.on_machines("join", machine, **hosts.NOTICING)
+        first, starts, summary = hosts.run("-c", ELASTIC, str(tmp_path))
+    assert summary == [{"decided": 6}, 1]
+    assert sorted(machine for _, machine in first) == ["0", "1", "2"]
+    (lost,) = (point for point, machine in first if machine == "1")
+    calls = Counter(point for point, _ in starts)  # a complete run calls `tolerates` several times
+    assert len({count - (point == lost) for point, count in calls.items()}) == 1, calls

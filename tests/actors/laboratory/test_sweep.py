@@ -1,11 +1,14 @@
 """A sweep on a Ray cluster: simulated points as tasks, and live points one at a time."""
 
+import re
 from pathlib import Path
 
 import pandas
 import pytest
+from ray.experimental.internal_kv import _internal_kv_list
 
 from rayrdma import Sweep
+from rayrdma.actors.laboratory.ray_tasks import KV_NAMESPACE
 from rayrdma.laboratory.studies.sweep import api, page
 from rayrdma.laboratory.studies.sweep.pools import local_pool
 from tests.laboratory.studies.sweep import measured, protocols
@@ -27,6 +30,15 @@ def test_tasks_give_the_same_table_as_local_workers(tmp_path, monkeypatch):
     monkeypatch.setattr(api, "widest_pool", lambda count, address: local_pool(count))
     assert Path(on_cluster.table).read_text() == Path(swept.run(tmp_path / "local").table).read_text()
     assert on_cluster.verdicts == {"decided": 6, "error": 1, "lost": 1, "violated": 1, "timeout": 1}
+
+
+def test_a_point_that_keeps_killing_its_worker_is_lost_after_three_runs(tmp_path):
+    swept = Sweep([f"{protocols.__file__}:KillsItsWorker"], processes=[1, 2, 3])
+    result = swept.run(tmp_path)
+    assert (result.verdicts, result.retries, result.exit_code) == ({"decided": 2, "lost": 1}, 2, 69)
+    assert re.fullmatch(r".* n = 2, .*: Ray lost a task \d+ times.*, and run again", result.problems["lost"])
+    assert _internal_kv_list(b"", namespace=KV_NAMESPACE) == []
+    assert swept.run(tmp_path).new_runs == 1
 
 
 def test_live_points_have_times_and_costs(tmp_path):

@@ -56,6 +56,7 @@ class SweepResult(msgspec.Struct, frozen=True):
         replay: the replay file of the first simulated violation, or None.
         untested: one line for each fraction that crashes nobody, for each fault that never struck in some run, and for
             each series or value of an axis that has only invalid points.
+        retries: how many runs were started again on a cluster, because their worker or node had failed.
     """
 
     table: str
@@ -67,6 +68,7 @@ class SweepResult(msgspec.Struct, frozen=True):
     problems: dict[str, str]
     replay: str | None = None
     untested: list[str] = []
+    retries: int = 0
 
     @property
     def exit_code(self) -> int:
@@ -201,16 +203,17 @@ class Sweep:
             saved = SavedRows(folder, self._grid)
             pending = [point for point in self._grid.points() if point not in saved.rows]
             with _noting_saved_rows(saved, self._grid):
-                if pending:
-                    self._run_points(pending, saved, progress)
-                return self._report(folder, saved, len(pending), progress)
+                retries = self._run_points(pending, saved, progress) if pending else 0
+                return msgspec.structs.replace(self._report(folder, saved, len(pending), progress), retries=retries)
 
-    def _run_points(self, pending: Sequence[Point], saved: SavedRows, progress: Progress | None) -> None:
+    def _run_points(self, pending: Sequence[Point], saved: SavedRows, progress: Progress | None) -> int:
+        """Run and save the points, and return the number of retries."""
         end_idle_workers()  # those of an earlier sweep may have imported a file that has been edited since
         if self._grid.settings.engine != LIVE:
             with widest_pool(self._jobs, self._address) as pool:
                 bounds = self._prove_bounds(pool, pending, saved, progress)
-                return self._measure_all(pool, pending, bounds, saved, progress)
+                self._measure_all(pool, pending, bounds, saved, progress)
+                return pool.retries
         from rayrdma.actors.ray_support.cluster import ray_session  # imported late: imports Ray
 
         with ray_session(self._address):
@@ -218,6 +221,7 @@ class Sweep:
                 bounds = self._prove_bounds(pool, pending, saved, progress)
             self._find_files_of_live_points(pending, saved)
             self._measure_all(CallersThread(), pending, bounds, saved, progress)
+        return 0
 
     def _find_files_of_live_points(self, pending: Sequence[Point], saved: SavedRows) -> None:
         """Save the files that the smallest point of each of the user's protocols reads."""

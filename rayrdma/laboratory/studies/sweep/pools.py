@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
+from itertools import islice
 from typing import Any, TypeVar
 
 from rayrdma.clusters.capacity import processors
@@ -20,12 +21,19 @@ P = TypeVar("P")
 T = TypeVar("T")
 Progress = Callable[[str, int, int], object]
 """A callback for what is being done, how many parts of that are done, and how many there are."""
+POOL_SIZE_POLL_INTERVAL_S = 1.0
 
 
 class Pool(typing.Protocol):
-    """Runs up to ``count`` calls at a time."""
+    """Runs calls in workers."""
 
-    count: int
+    @property
+    def max_in_flight(self) -> int:
+        """The number of calls to keep submitted. On a cluster, it changes as nodes join and leave."""
+
+    @property
+    def retries(self) -> int:
+        """How many calls were repeated, because their worker or node had failed."""
 
     def submit(self, call: Callable[[], Any], timeout: float | None) -> Future[Any]:
         """Start a call that can be pickled. Its worker is killed after ``timeout`` seconds."""
@@ -35,13 +43,15 @@ class Pool(typing.Protocol):
 
         Raises:
             TimedOut: the call has reached its timeout.
-            EnvironmentProblem: its worker or its node was lost.
+            EnvironmentProblem: its worker or its node was lost, on a cluster repeatedly.
         """
 
 
 class _LocalPool:
+    retries = 0
+
     def __init__(self, count: int, threads: ThreadPoolExecutor, cancelled: threading.Event) -> None:
-        self.count = count
+        self.max_in_flight = count
         self._threads = threads
         self._cancelled = cancelled
 
@@ -55,7 +65,7 @@ class _LocalPool:
 class CallersThread:
     """Runs one call at a time, within `submit`. Each call must enforce its timeout itself."""
 
-    count = 1
+    max_in_flight, retries = 1, 0
 
     def submit(self, call: Callable[[], Any], timeout: float | None) -> Future[Any]:
         future: Future[Any] = Future()
@@ -96,22 +106,21 @@ def run_all(
 ) -> Iterator[tuple[P, Callable[[], T]]]:
     """Run the call of each point. As each finishes, yield the point and a function that returns or raises its result.
 
-    A worker gets its next point only after its previous one was handled, so a kill loses at most one point per worker.
+    A point is submitted only after an earlier one was handled, so a kill loses at most ``pool.max_in_flight`` points.
     """
     waiting = iter(points)
     in_flight: dict[Future[Any], P] = {}
 
-    def start_next() -> None:
-        for point in waiting:
+    def fill() -> None:
+        for point in islice(waiting, max(0, pool.max_in_flight - len(in_flight))):
             in_flight[pool.submit(call_of(point), timeout)] = point
-            return
 
-    for _ in range(min(pool.count, len(points))):
-        start_next()
+    fill()
     while in_flight:
-        for future in wait(in_flight, return_when=FIRST_COMPLETED).done:
+        for future in wait(in_flight, POOL_SIZE_POLL_INTERVAL_S, FIRST_COMPLETED).done:
             yield in_flight.pop(future), partial(pool.result, future)
-            start_next()
+            fill()
+        fill()  # nodes may have joined, although no point has finished
 
 
 class Countdown:

@@ -31,6 +31,8 @@ def _facts(result: SweepResult) -> Iterator[tuple[str, str]]:
         example = "for example, " if result.verdicts[verdict] > 1 else ""
         remedy = "; the same command runs the lost points again" if verdict == LOST else ""
         yield verdict, f"{example}{reason}{remedy}"
+    if result.retries:
+        yield "retries", f"{format_count(result.retries, 'run')} started again after a worker or a node had failed"
     if result.untested:
         yield "untested", f"{list_briefly(result.untested, '; ')}; choose other values, or earlier faults"
     yield "table", shlex.quote(result.table)

@@ -1,6 +1,7 @@
 """Protocols with which a point of a sweep goes wrong."""
 
 import os
+import signal
 import time
 
 from rayrdma import Protocol, UsageError
@@ -33,6 +34,18 @@ class Fails(Plain):
         if self.process.n == 3:
             os._exit(3)
         self.process.decide(value if self.process.n == 4 else "v0")
+
+
+class KillsItsWorker(Plain):
+    """With two processes, kills the Ray worker that has started its process. It must run only in a Ray task."""
+
+    name = "kills-its-worker"
+
+    async def propose(self, value):
+        if self.process.n == 2:
+            os.kill(os.getppid(), signal.SIGKILL)
+            time.sleep(1000)
+        await super().propose(value)
 
 
 class Formula(Plain):
