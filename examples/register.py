@@ -38,11 +38,11 @@ def linearizable(observation: Observation) -> Violation | None:
     history = History(Register())
     for event in observation.trace or ():
         if isinstance(event, Noted) and event.what == "returns":
-            history.ok(event.process, event.value)
+            history.ok(f"p{event.process}", event.value, at=event)
         elif isinstance(event, Noted):
-            history.invoke(event.process, "x", event.what, event.value)
+            history.invoke(f"p{event.process}", "x", event.what, event.value, at=event)
     verdict = check_linearizability(history)
-    return None if verdict.linearizable else Violation("linearizable", str(verdict.counterexamples[0]))
+    return None if verdict.linearizable else verdict.counterexamples[0].as_violation("linearizable")
 
 
 class SharedRegister(Protocol):

@@ -47,5 +47,6 @@ def show_facts(
 def print_indented(console: Console, head: Text, what: str) -> None:
     """Print ``head`` followed by ``what``, wrapped with a hanging indent. Words and paths are never split."""
     width = max(1, console.width - len(head))
-    lines = textwrap.wrap(what, width, break_on_hyphens=False, break_long_words=False) or [""]
+    wrap = textwrap.TextWrapper(width, break_on_hyphens=False, break_long_words=False).wrap
+    lines = [part for line in what.split("\n") for part in wrap(line)] or [""]
     console.print(Text.assemble(head, f"\n{' ' * len(head)}".join(lines)), soft_wrap=True)

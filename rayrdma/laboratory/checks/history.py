@@ -50,6 +50,7 @@ import msgspec
 
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import MALFORMED_DATA_ERRORS
+from rayrdma.model.trace import Event
 from rayrdma.text_files import read_text
 
 from .specifications import SPECIFICATIONS, Specification
@@ -81,6 +82,7 @@ class HistoryOperation(msgspec.Struct, frozen=True):
         invoked: the line number of the invocation in a history file, whose first event is on line 2.
         responded: the line number of the outcome, or None if no outcome was recorded.
         response: the operation's result. Only meaningful if the outcome is OK.
+        events: the events of a run at which it was invoked and completed, if the history was given them.
     """
 
     client: Name
@@ -91,6 +93,7 @@ class HistoryOperation(msgspec.Struct, frozen=True):
     outcome: HistoryOutcome = UNKNOWN
     response: Any = None
     responded: int | None = None
+    events: tuple[Event, ...] = ()
 
     def __str__(self) -> str:
         argument = "" if self.argument is None else f" {format_history_value(self.argument)}"
@@ -119,8 +122,10 @@ class History:
         self._line = 1
         self._in_flight: dict[Name, int] = {}
 
-    def invoke(self, client: Name, key: Name, operation: str, argument: Any = None) -> None:
+    def invoke(self, client: Name, key: Name, operation: str, argument: Any = None, *, at: Event | None = None) -> None:
         """Record that a client invokes an operation.
+
+        If ``at`` is the event of a run with which it does so, a counterexample cites that event and not a line number.
 
         Raises:
             UsageError: the client already has an operation in flight, or the specification does not allow this
@@ -143,11 +148,12 @@ class History:
             ) from error
         self._line += 1
         self._in_flight[client] = len(self.operations)
-        self.operations.append(HistoryOperation(client, key, operation, argument, self._line))
+        events = () if at is None else (at,)
+        self.operations.append(HistoryOperation(client, key, operation, argument, self._line, events=events))
 
-    def ok(self, client: Name, response: Any = None) -> None:
-        """Record that the client's operation in flight completed with this response."""
-        self._respond(client, OK, hashable(response))
+    def ok(self, client: Name, response: Any = None, *, at: Event | None = None) -> None:
+        """Record that the client's operation in flight completed with this response. ``at`` is as for `invoke`."""
+        self._respond(client, OK, hashable(response), at)
 
     def fail(self, client: Name) -> None:
         """Record that the client's operation in flight did not take effect and never will."""
@@ -157,13 +163,15 @@ class History:
         """Record that the client stopped waiting for its operation, which may take effect later or never."""
         self._respond(client, UNKNOWN)
 
-    def _respond(self, client: Name, outcome: HistoryOutcome, response: Any = None) -> None:
+    def _respond(self, client: Name, outcome: HistoryOutcome, response: Any = None, at: Event | None = None) -> None:
         if client not in self._in_flight:
             raise UsageError(f"client {client!r} has no operation in flight to mark {outcome.value}; invoke one first")
         self._line += 1
         number = self._in_flight.pop(client)
+        invoked = self.operations[number]
+        events = invoked.events if at is None else (*invoked.events, at)
         self.operations[number] = msgspec.structs.replace(
-            self.operations[number], outcome=outcome, response=response, responded=self._line
+            invoked, outcome=outcome, response=response, responded=self._line, events=events
         )
 
 

@@ -17,6 +17,8 @@ from typing import Any
 
 import msgspec
 
+from rayrdma.model.violation import Violation
+
 from . import distinct, search
 from .history import FAIL, OK, UNKNOWN, History, HistoryOperation, Name, format_history_value
 from .specifications import SPECIFICATIONS, Specification
@@ -51,6 +53,11 @@ class Counterexample(msgspec.Struct, frozen=True):
             *([f"   {_and_more_suffix(len(self.concurrent))}"] if len(self.concurrent) > MAX_SHOWN_ITEMS else []),
         ]
         return "\n".join(lines)
+
+    def as_violation(self, check: str) -> Violation:
+        """Return this text as a violation of ``check``, in which each operation's line cites its events."""
+        concurrent = (other.events for other in self.concurrent[:MAX_SHOWN_ITEMS])
+        return Violation(check, str(self), (self.operation.events, (), (), *concurrent))
 
 
 KeySearch = Generator[None, None, Counterexample | None]
@@ -164,8 +171,12 @@ def _search_key(specification: Specification, operations: Sequence[HistoryOperat
 
 
 def _describe_operation(operation: HistoryOperation) -> str:
-    first, last = operation.invoked, operation.responded
-    return f"{operation} ({f'lines {first} to {last}' if operation.outcome is OK else f'from line {first} on'})"
+    times = [f"{event.time:.12g}" for event in operation.events]
+    if operation.outcome is not OK:
+        return f"{operation} (from {f'time {times[0]}' if times else f'line {operation.invoked}'} on)"
+    if len(times) == 2:
+        return f"{operation} (time {times[0]} to {times[1]})"
+    return f"{operation} (lines {operation.invoked} to {operation.responded})"
 
 
 def _and_more_suffix(count: int) -> str:

@@ -299,7 +299,7 @@ def executed_once(observation: Observation) -> Violation | None:
 def linearizable(observation: Observation) -> Violation | None:
     """Check L11: the responses that clients received are linearizable."""
     verdict = check_linearizability(history(observation))
-    return Violation("L11", str(verdict.counterexamples[0])) if verdict.counterexamples else None
+    return verdict.counterexamples[0].as_violation("L11") if verdict.counterexamples else None
 
 
 def history(observation: Observation) -> History:
@@ -318,14 +318,14 @@ def history(observation: Observation) -> History:
             continue
         client = f"p{event.process}/{number}"
         if event.what == RESULT_NOTE:
-            history.ok(client, what)
+            history.ok(client, what, at=event)
         elif what == READ:
-            history.invoke(client, 0, READ)
+            history.invoke(client, 0, READ, at=event)
         # An acknowledged write returns the old value, so it is checked as a compare-and-swap from that value.
         elif (event.process, number) in responses:
-            history.invoke(client, 0, COMPARE_AND_SWAP, (responses[event.process, number], what))
+            history.invoke(client, 0, COMPARE_AND_SWAP, (responses[event.process, number], what), at=event)
         else:
-            history.invoke(client, 0, WRITES, what)
+            history.invoke(client, 0, WRITES, what, at=event)
     return history
 
 
