@@ -33,7 +33,7 @@ PATHS = re.compile(r"^  (?:folder|diagram) .*\n", re.MULTILINE)
 """Output lines with paths in the build's temporary directory. They are removed, because readers have no such files."""
 COMMAND_TIMEOUT_S = 300
 HEIGHT = re.compile(r"<svg[^>]*height:(\d+)px")
-MARGINS_PX = 855
+MARGINS_PX = 890
 """The height of everything above and below the drawing on a diagram's page."""
 DECISION_LINE_PX = 29
 """The height of one line in the list of decisions on a diagram's page."""

@@ -66,7 +66,8 @@ def test_the_wheel_holds_every_module(source: Path, wheel: Path):
 
 
 def test_the_wheel_holds_what_a_diagram_is_walked_with(wheel: Path):
-    assert {f"rayrdma/laboratory/results/diagram/walk/walk.{kind}" for kind in ("css", "html", "js")} <= names(wheel)
+    files = "walk.css", "walk.html", "walk.js", "causes.js", "view.js", "panels.js"
+    assert {f"rayrdma/laboratory/results/diagram/walk/{file}" for file in files} <= names(wheel)
 
 
 def test_the_wheel_is_typed_and_licensed_and_brings_the_command(wheel: Path):

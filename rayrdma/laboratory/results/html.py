@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from html import escape
 
@@ -10,11 +11,12 @@ from .style import STYLE
 
 Cell = str | tuple[str, bool]
 """A table cell: its text, or a pair of its text and a flag. A False flag highlights the cell as a failure."""
+_CONTROLS, _SURROGATES = re.compile(r"[\x00-\x08\x0b-\x1f]"), re.compile(r"[\ud800-\udfff]")
 
 
 def escape_text(text: str) -> str:
     """Escape text for use as element content or an attribute value, replacing characters that XML forbids."""
-    return escape("".join(c if c >= " " or c in "\n\t" else "\ufffd" for c in text if not "\ud800" <= c <= "\udfff"))
+    return escape(_CONTROLS.sub("\ufffd", _SURROGATES.sub("", text)))
 
 
 def element(name: str, kind: str = "", inside: str = "", **attributes: float | str) -> str:

@@ -39,6 +39,7 @@ from rayrdma.laboratory.simulator.tracing import Readers
 from rayrdma.laboratory.simulator.watchdog import Watchdog
 from rayrdma.model.errors import NotWritten, ProtocolError
 from rayrdma.model.protocol import tolerated_failures
+from rayrdma.model.trace import Event
 
 from .folder import RunFolder, local_output_path
 from .replay import encode_replay
@@ -50,7 +51,10 @@ SIMULATED = "simulated"
 RESULT, TRACE, REPLAY, DIAGRAM = "result.json", "trace.jsonl", "replay.json", "diagram.html"
 SAMPLES = "samples.json"
 DIAGRAM_BYTES_PER_EVENT = 500
-"""A diagram shows only a part of a long trace, but pairs the events of all of it."""
+"""A diagram shows only a part of a very long trace, but pairs the events of all of it."""
+DIAGRAM_BYTES_PER_DRAWN_EVENT = 4000
+MIN_DRAWN_EVENTS = 1000
+"""If the memory is too small for a full diagram, it is cropped to this many events."""
 
 
 class ResultNotWritten(NotWritten):
@@ -309,17 +313,25 @@ class Recording:
             self._folder.write(SAMPLES, encode_samples(self._samples))
         self._folder.write(RESULT, result.json())
         if result.diagram is not None and self._last is not None:
-            from .diagram import page  # imported late: the many actors that import this module never draw
-
-            made_by = (self.scenario, choices[-1]) if choices else None
-            violated = next((each.check for each in self._checked if each.violation is not None), None)
-            with Watchdog():
-                at = None if violated is None else locate_violation(violated, self._last)
-            drawn = page(
-                self._last, result.verdict, result.reason, result.faults, result.rounds, made_by, violation_at=at
-            )
-            self._folder.write(DIAGRAM, drawn.encode())
+            self._folder.write(DIAGRAM, self._draw(self._last, result, choices[-1] if choices else None).encode())
         self._folder.mark_latest()
+
+    def _draw(self, last: Observation, result: Result, choices: Choices | None) -> str:
+        """Return the page with the diagram of the last round."""
+        from .diagram import MAX_DRAWN_EVENTS, page  # imported late: the many actors that import this module never draw
+
+        at: int | None = None
+        cited: Sequence[Sequence[Event]] = ()
+        if violated := next((each for each in self._checked if each.violation is not None), None):
+            assert violated.violation is not None
+            with Watchdog():
+                at = locate_violation(violated.check, last)
+            cited = violated.violation.events
+        events = len(last.trace or last.log)
+        needed = events * DIAGRAM_BYTES_PER_EVENT + min(events, MAX_DRAWN_EVENTS) * DIAGRAM_BYTES_PER_DRAWN_EVENT
+        max_events = MAX_DRAWN_EVENTS if fits(needed) else MIN_DRAWN_EVENTS
+        made_by = None if choices is None else (self.scenario, choices)
+        return page(last, result.verdict, result.reason, result.faults, result.rounds, made_by, at, cited, max_events)
 
     def _has_memory_to_draw(self) -> bool:
         """Return whether the last round's diagram fits, and warn if not. The run's budget has left no share for it."""

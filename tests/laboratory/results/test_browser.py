@@ -112,7 +112,7 @@ def test_the_page_opens_at_the_violation_unless_a_fragment_names_a_step(tmp_path
         tab.until("Page.loadEventFired")
         tab.call("Page.navigate", url=f"{file.as_uri()}#step=3")
         tab.until("Page.loadEventFired")
-        assert tab.value(text("count")).startswith("step 3 of")
+        assert tab.value("document.getElementById('number').value") == "3"
         assert not tab.value(is_seen)
         tab.click("#to-violation")
         assert tab.value(is_seen)

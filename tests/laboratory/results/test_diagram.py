@@ -19,7 +19,7 @@ from rayrdma.laboratory.results.diagram.exchanges import messages_of
 from rayrdma.laboratory.results.diagram.layout import lay_out
 from rayrdma.laboratory.results.diagram.quorums import Trace
 from rayrdma.laboratory.results.diagram.shapes import Layout, Mark
-from rayrdma.laboratory.results.diagram.timeline import MAX_DRAWN_EVENTS, align_clocks, window
+from rayrdma.laboratory.results.diagram.timeline import MAX_DRAWN_EVENTS, align_clocks, end_of_focus, window
 from rayrdma.model.operations import CHANGE_PERMISSION
 from rayrdma.model.outcomes import NAK
 from rayrdma.model.trace import Crashed, Decided, Delivered, Event, Issued, Noted, Refused, Responded, Sent, TookEffect
@@ -38,11 +38,11 @@ def take_over() -> Run:
     return run(ProtectedMemoryPaxos, 3, 3, 0, parse_crashes("m2@2"), by=held)
 
 
-def laid_out(of: Run | Observation) -> Layout:
+def laid_out(of: Run | Observation, max_events: int = MAX_DRAWN_EVENTS) -> Layout:
     observation = of.observation if isinstance(of, Run) else of
     has_effects = observation.trace is not None
     trace = Trace(observation.trace if has_effects else observation.log, observation.live, has_effects)
-    return lay_out(observation, trace, trace.decision_quorums())
+    return lay_out(observation, trace, trace.decision_quorums(), max_events=max_events)
 
 
 def live_log(of: Run) -> Observation:
@@ -74,7 +74,7 @@ def count(trace: Sequence[Event] | None, *kinds: type[Event]) -> int:
 
 def svgs(text: str) -> Iterator[ElementTree.Element]:
     for found in re.findall(r"<svg xmlns.*?</svg>", text, re.DOTALL):
-        yield ElementTree.fromstring(found)
+        yield ElementTree.fromstring(re.sub("<!--|-->", "", found))  # with the shapes of all tiles
 
 
 def test_every_operation_and_message_has_its_arrows() -> None:
@@ -194,9 +194,16 @@ def test_nothing_in_a_trace_becomes_markup() -> None:
     assert text.count("<script>") == 1
     assert text.count("</script>") == 2, "its own script, and the data of its walk"
     assert "alert('x')" not in text.partition("<script")[0]
-    names, drawn = svgs(text)
+    _, names, drawn = svgs(text)
     assert len(list(drawn)) > len(list(names)) > 0
     assert not re.search("[\x00-\x08\x0e-\x1f]", text)
+
+
+def test_no_text_ends_the_comment_that_holds_a_tile() -> None:
+    observation = hostile("--> --!> <!-- <b>")
+    text = page(replace(observation, trace=list(observation.trace) * 250)).partition("<script")[0]
+    assert text.count("-->") == text.count("<!--") == text.count('class="tile"') > 0
+    assert "--!>" not in text
 
 
 def test_values_nested_deep_or_long_are_cut() -> None:
@@ -214,7 +221,7 @@ def test_values_nested_deep_or_long_are_cut() -> None:
 
 def test_the_page_refers_to_nothing_outside() -> None:
     text = page(take_over().observation, "decided", "as it should")
-    assert re.findall(r'(?:src|href)=|url\(|@import|https?://(?!www\.w3\.org/2000/svg")', text) == []
+    assert re.findall(r'src=|href=(?!"#)|url\(|@import|https?://(?!www\.w3\.org/2000/svg")', text) == []
 
 
 def test_the_same_trace_gives_the_same_bytes() -> None:
@@ -240,18 +247,29 @@ def test_of_a_long_trace_the_part_around_the_decisions_is_drawn() -> None:
         events += [Issued(number, *common), TookEffect(number + 1, *common, None), Sent(number, 0, 1, slot)]
     events.insert(1500, Decided(500, 0, "v", 2))
     observation = Observation(ProtectedMemoryPaxos, 2, 3, ProtectedMemoryPaxos.regions(2), ("v", "w"), [], trace=events)
-    first, last = window(events)
-    assert last - first == MAX_DRAWN_EVENTS
-    assert first < 1500 < last < 1600
-    text = page(observation)
-    assert (
-        f"The trace has 3,001 events; the diagram shows {MAX_DRAWN_EVENTS:,} of them, {first + 1:,} to {last:,}" in text
-    )
+    assert "The trace has" not in page(observation)
+    text = page(observation, max_events=1000)
+    assert "The trace has 3,001 events; the diagram shows 1,000 of them, 542 to 1,541" in text
     assert len(text) < 600_000
-    assert window(events[:MAX_DRAWN_EVENTS]) == (0, MAX_DRAWN_EVENTS)
-    assert window(events, focus=1200) == (1241 - MAX_DRAWN_EVENTS, 1241), "what is to be seen"
-    assert window(events, focus=3) == (0, MAX_DRAWN_EVENTS)
-    assert window(events[1501:]) == (1500 - MAX_DRAWN_EVENTS, 1500), "nobody decided: the end"
+    assert window(1000, 500, 1000) == range(1000)
+    assert window(3001, end_of_focus(events, 1200), 1000) == range(241, 1241), "what is to be seen"
+    assert window(3001, end_of_focus(events, 3), 1000) == range(1000)
+    assert window(1500, end_of_focus(events[1501:]), 1000) == range(500, 1500), "nobody decided: the end"
+
+
+def test_a_party_that_crashed_before_the_drawn_part_is_not_drawn_alive() -> None:
+    events = [Crashed(0, "process", 0), Crashed(0, "memory", 1), *(Noted(at, 1, "tick", None) for at in range(20))]
+    observation = Observation(ProtectedMemoryPaxos, 3, 2, [], ("a",) * 3, [], trace=events, crashed=frozenset({0, 2}))
+    dead = [lane for lane in laid_out(observation, max_events=10).lanes if lane.ended]
+    assert [lane.party for lane in dead] == ["p0", "p2", "m1"], "p2 crashed in an earlier round"
+    assert all(lane.left == lane.right for lane in dead)
+
+
+def test_decisions_and_faults_have_labels_however_many_notes_surround_them() -> None:
+    events = [Noted(0, 0, "before", 1), Decided(0, 0, "v", 0), Noted(0, 0, "zeal", 1), Crashed(0, "process", 0)]
+    labels = laid_out(Observation(ProtectedMemoryPaxos, 1, 0, [], ("v",), [], trace=events)).labels
+    assert [label.text for label in labels] == ["'v'", "crashes"]
+    assert labels[0].right < labels[1].x
 
 
 def test_of_many_parties_those_that_do_something_have_lanes() -> None:
@@ -272,7 +290,7 @@ def test_an_empty_trace_is_a_page_too() -> None:
     observation = Observation(ProtectedMemoryPaxos, 3, 3, ProtectedMemoryPaxos.regions(3), ("a",) * 3, [], trace=[])
     text = page(observation, "unknown", "stopped")
     assert "No process decided." in text
-    assert len(list(svgs(text))) == 2
+    assert len(list(svgs(text))) == 3
 
 
 def test_of_a_live_run_no_effects_are_made_up() -> None:

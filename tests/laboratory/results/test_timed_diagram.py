@@ -13,7 +13,6 @@ from rayrdma.laboratory.checks.observation import Observation
 from rayrdma.laboratory.results.diagram import page
 from rayrdma.laboratory.results.diagram.exchanges import messages_of
 from rayrdma.laboratory.results.diagram.shapes import Layout
-from rayrdma.laboratory.results.diagram.timeline import MAX_DRAWN_EVENTS
 from rayrdma.model.trace import CameUp, Delivered, Event, Lost, Noted, Sent, WentDown
 
 from .test_diagram import laid_out, marks_of, svgs
@@ -89,7 +88,8 @@ def test_microseconds_and_minutes_fit_one_axis():
 
 
 def test_a_downtime_that_began_before_the_drawn_part_is_shaded():
-    layout = layout_of([WentDown(0, 1), *(Noted(time, 0, "tick", None) for time in range(2 * MAX_DRAWN_EVENTS))])
+    trace = [WentDown(0, 1), *(Noted(time, 0, "tick", None) for time in range(200))]
+    layout = laid_out(observed(trace), max_events=100)
     assert [(shade.left, shade.right) for shade in layout.shades] == [(layout.lanes[1].left, layout.lanes[1].right)]
 
 

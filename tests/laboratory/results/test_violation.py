@@ -18,7 +18,7 @@ from tests.laboratory.results.test_walk import Alike, Count, on_page
 
 
 def crowded() -> Observation:
-    """A run of twelve processes that is too long to draw, in which nothing is decided."""
+    """A run of twelve processes with 3,000 events, in which nothing is decided."""
     events: list[Event] = []
     for number in range(1500):
         process = (number + 4) % 12
@@ -31,10 +31,11 @@ def marked(observation: Observation, position: int, **more) -> str:
     text = page(observation, "violated", "wrong", violation_at=position, **more)
     walk = on_page(text)
     assert walk.violation is not None
-    step, sentence = walk.violation
-    assert sentence in walk.steps[step].told
-    (x,) = re.findall(r'id="violation"><circle class="violation" cx="([\d.]+)"', text)
-    assert float(x) >= walk.steps[step].place[0] - 0.1
+    landmark = walk.landmarks[walk.violation]
+    step, sentence = landmark.step, landmark.told
+    assert re.sub(r" to p\d+:", ":", sentence) in [re.sub(" to .*?:", ":", told) for told in walk.steps[step].told]
+    (x,) = re.findall(r'id="violation"><title>[^<]+</title><circle class="violation" cx="([\d.]+)"', text)
+    assert float(x) == landmark.place[0] >= walk.steps[step].place[0] - 0.1
     return sentence
 
 
@@ -55,7 +56,7 @@ def test_a_rerun_opens_at_the_same_event_as_the_trace_alone():
 
 @pytest.mark.parametrize("position", [1, 1501, 2999])
 def test_a_long_run_is_cropped_around_the_violation(position):
-    assert marked(crowded(), position).endswith(f"notes round: {position // 2}")
+    assert marked(crowded(), position, max_events=1000).endswith(f"notes round: {position // 2}")
 
 
 def test_an_event_that_a_log_does_not_draw_is_drawn_if_it_violates():
@@ -69,6 +70,14 @@ def test_an_event_that_a_log_does_not_draw_is_drawn_if_it_violates():
 def test_the_position_is_that_in_the_log_before_its_clocks_are_aligned():
     log = [Delivered(1.0, 1, 0, Count(7)), Noted(2.0, 2, "other", 0), Sent(5.0, 0, 1, Count(7))]
     assert marked(live_log_of(log), 0) == "p1 hears from p0: Count(7)"
+
+
+def test_cited_events_are_linked_also_if_their_clock_is_corrected():
+    log = [Delivered(1.0, 1, 0, Count(7)), Noted(2.0, 2, "other", 0), Sent(5.0, 0, 1, Count(7))]
+    foreign = Noted(0, 0, "of another run", 0)
+    text = page(live_log_of(log), "violated", "<one>\ntwo\nthree", cited=[[log[2], log[0]], [foreign], [log[1]], log])
+    (lines,) = re.findall('<p class="verdict bad">(.*?)</p>', text, re.DOTALL)
+    assert re.sub("<.*?>", "", lines) == "violated: &lt;one&gt; step 2, step 3\ntwo\nthree step 1"
 
 
 def test_without_a_violation_nothing_is_marked():

@@ -18,6 +18,7 @@ from rayrdma.laboratory.experiment import replay
 from rayrdma.laboratory.faults.parsing import parse_crashes, parse_partitions, parse_pauses
 from rayrdma.laboratory.inputs.reference import parse_byzantine
 from rayrdma.laboratory.results.diagram import page
+from rayrdma.laboratory.results.diagram.walk import steps
 from rayrdma.laboratory.results.diagram.walk.state_table import SECTIONS
 from rayrdma.laboratory.results.diagram.walk.steps import Offer, Walk
 from rayrdma.laboratory.results.finding import record_finding
@@ -299,12 +300,31 @@ class Long(Protocol):
 
 @pytest.mark.sampled
 @pytest.mark.parametrize(("count", "why"), [(400, ""), (1700, "more than 5,000 events")])
-def test_of_a_long_run_what_is_drawn_is_walked(count: int, why: str, tmp_path: Path) -> None:
+def test_a_long_run_is_walked_from_its_start(count: int, why: str, tmp_path: Path) -> None:
     walk = walked(tmp_path, Long, inputs=[count], scaling=ScalingConfig(memories=1))
     assert why in walk.why
-    assert 600 < len(walk.steps) < 700
-    assert len(msgspec.json.encode(walk)) < 400_000
-    assert int(known(walk, 0, "m0", "registers")["count[0]"]) in (count - 335, count - 334)
+    assert 2 * count < len(walk.steps) < 2 * count + 5
+    assert len(msgspec.json.encode(walk)) < 1000 * count
+    assert known(walk, 0, "m0", "registers") == {}
     assert known(walk, len(walk.steps), "m0", "registers") == {"count[0]": str(count - 1)}
     if not why:
-        assert len(trace_of(play(walk, 0))) == walk.steps[0].end, "a play has all that came before"
+        assert len(trace_of(play(walk, 700))) == walk.steps[700].end, "a play has all that came before"
+
+
+class Early(Long):
+    async def propose(self, value: Value) -> None:
+        self.process.decide(value)
+        for self.number in range(value):
+            await self.process.write(0, "count", 0, self.number)
+
+    goes_on = True
+
+
+def test_a_run_that_is_too_long_to_rerun_is_inspected_up_to_its_decisions(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(steps, "MAX_RERUN_EVENTS", 100)
+    walk = walked(tmp_path, Early, inputs=[50], scaling=ScalingConfig(memories=1))
+    assert known(walk, 2, "p0", "fields")["number"] == "1"
+    assert offered(walk, 2)
+    assert known(walk, len(walk.steps), "p0", "fields") == {}, "they would be out of date"
+    assert known(walk, len(walk.steps), "m0", "registers") == {"count[0]": "49"}
+    assert (walk.steps[-1].lines, "more than 100 events" in walk.why) == (None, True)

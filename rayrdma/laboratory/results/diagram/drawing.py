@@ -1,44 +1,79 @@
-"""Renders a `Layout` as two SVG elements: the lane names, which stay visible while scrolling, and the events.
+"""Renders a `Layout` as three SVG elements: the events, and the time axis and lane names that stay in view beside them.
 
-A *party* is a process or a memory, and its *lane* is its horizontal line in the diagram.
+A *party* is a process or a memory, and its *lane* is its horizontal line in the diagram. A *tile* is a group of shapes
+that span about the same interval. In a long run, a tile holds its shapes as a comment, which costs a browser almost
+nothing, and the page's script draws only the tiles that are in view.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Container, Iterator
+from collections.abc import Container, Iterable, Iterator
 
 from ..html import element, escape_text, format_pixels
-from .shapes import BYZANTINE, LEFT_MARGIN_PX, Arrow, Band, Label, Lane, Layout, Mark, Shade, Stroke
+from .shapes import BYZANTINE, Arrow, Band, Label, Lane, Layout, Mark, Shade, Stroke, Tick
 
-NAMES_WIDTH_PX = 118
+NAMES_WIDTH_PX, AXIS_HEIGHT_PX = 118, 30
 PROCESS_COLOUR_COUNT = 6
 """The number of process colours. Processes are also labelled by number, for colour-blind readers."""
 FAINT_ARROW_WIDTH_PX = 250
 TICK_CHARACTER_PX = 7.0
 """The width of one character of an axis label, in pixels."""
+MAX_EVENTS_WITHOUT_TILES = 1000
+TILE_WIDTH_PX = 200
+CROWDED_STROKES_PER_PX = 0.2
+"""If a diagram has more operations and messages than this per pixel of its width, its arrows are faint."""
+
+Spanned = tuple[float, float, str]
+"""The left and right edge of a shape, and its markup."""
 
 
-def draw_names(layout: Layout, both: Container[str] = ()) -> str:
-    """Draw the lane names. ``both`` names the parties to highlight: those in both of two conflicting quorums."""
+def draw_diagram(layout: Layout, both: Container[str] = ()) -> str:
+    """Return the scrolling frame. ``both`` names the parties to highlight: those in both of two conflicting quorums."""
+    unit = f'<div class="unit" style="width:{NAMES_WIDTH_PX}px">{layout.unit}</div>'
+    axis = _svg("axis", layout.width, AXIS_HEIGHT_PX, "Time axis", [_layer(layout, _axis(layout))])
     parts = [part for lane in layout.lanes for part in _name(lane, lane.party in both)]
-    return _svg("names", NAMES_WIDTH_PX, layout.height, "Names of the lanes", parts)
+    names = _svg("names", NAMES_WIDTH_PX, layout.height, "Names of the lanes", parts)
+    crowded = " crowded" * (len(layout.strokes) > CROWDED_STROKES_PER_PX * layout.width)
+    return f'<div class="spacetime{crowded}"><div class="top">{unit}{axis}</div><div>{names}{_run(layout)}</div></div>'
 
 
-def draw_run(layout: Layout) -> str:
-    """Return the SVG of the run: the time axis, lanes, permission bands, arrows, marks and labels."""
+def _run(layout: Layout) -> str:
+    """Return the SVG of the run: the instants, lanes, permission bands, arrows, marks and labels."""
+    counted = [(stroke, stroke.counted_by) for stroke in layout.strokes if stroke.counted_by is not None]
     parts = [
         *map(_shade, layout.shades),
-        *_axis(layout),
-        *map(_band, layout.bands),
+        _layer(layout, ((tick.x, tick.right, _instant(tick, layout.height)) for tick in layout.ticks)),
+        _layer(layout, ((band.left, band.right, _band(band)) for band in layout.bands)),
         *(_lane(lane, layout.width) for lane in layout.lanes),
-        *(_halo(stroke, stroke.counted_by) for stroke in layout.strokes if stroke.counted_by is not None),
-        *map(_stroke, layout.strokes),
-        *(_with_tooltip(_colour(mark.process), mark.tip, _draw_with_position(mark)) for mark in layout.marks),
-        *map(_label, layout.labels),
+        _layer(layout, ((*_span(stroke), _halo(stroke, by)) for stroke, by in counted)),
+        _layer(layout, ((*_span(stroke), _stroke(stroke)) for stroke in layout.strokes)),
+        _layer(layout, ((mark.x, mark.x, _mark(mark)) for mark in layout.marks)),
+        _layer(layout, ((label.x, label.right, _label(label)) for label in layout.labels)),
         "" if layout.violation is None else _violation(layout.violation, layout.height),
     ]
     return _svg("run", layout.width, layout.height, "Space-time diagram of the run", parts)
+
+
+def _layer(layout: Layout, shapes: Iterable[Spanned]) -> str:
+    """Return the markup of some shapes, in tiles if the run is long."""
+    if layout.last - layout.first <= MAX_EVENTS_WITHOUT_TILES:
+        return "\n".join(markup for _, _, markup in shapes)
+    tiles: dict[tuple[float, float], list[str]] = {}
+    for left, right, markup in shapes:
+        tiles.setdefault((left // TILE_WIDTH_PX, right // TILE_WIDTH_PX + 1), []).append(markup)
+    # No text of a user can end the comment, because its ">" is escaped.
+    return "\n".join(
+        element(
+            "g", "tile", f"<!--{''.join(tile)}-->", data_left=left * TILE_WIDTH_PX, data_right=right * TILE_WIDTH_PX
+        )
+        for (left, right), tile in tiles.items()
+    )
+
+
+def _span(stroke: Stroke) -> tuple[float, float]:
+    xs = [*(x for arrow in stroke.arrows for x in (arrow.x1, arrow.x2)), *(mark.x for mark in stroke.marks)]
+    return min(xs), max(xs)
 
 
 def _svg(kind: str, width: float, height: float, title: str, parts: list[str]) -> str:
@@ -55,9 +90,9 @@ def _colour(process: int) -> str:
     return f"c{process % PROCESS_COLOUR_COUNT}" if process >= 0 else "c-none"
 
 
-def _with_tooltip(kind: str, tip: str, inside: str) -> str:
+def _with_tooltip(kind: str, tip: str, inside: str, **attributes: str) -> str:
     """Wrap markup in a group that shows ``tip`` on hover."""
-    return element("g", f"t {kind}", f"<title>{escape_text(tip)}</title>{inside}")
+    return element("g", f"t {kind}", f"<title>{escape_text(tip)}</title>{inside}", **attributes)
 
 
 def _draw_with_position(part: Arrow | Mark) -> str:
@@ -67,26 +102,35 @@ def _draw_with_position(part: Arrow | Mark) -> str:
     return element("g", "", draw_mark(part), data_at=part.at)
 
 
+def _mark(mark: Mark) -> str:
+    return _with_tooltip(f"mark {_colour(mark.process)}", mark.tip, _draw_with_position(mark))
+
+
 def _name(lane: Lane, both: bool) -> Iterator[str]:
     kind = f"name {_colour(lane.number) if lane.what == 'process' else 'memory'}{' both' * both}"
-    yield element("text", kind, lane.party + " ●" * both, x=6, y=lane.y + 5)
+    yield element("text", kind, lane.party + " ●" * both, x=6, y=lane.y + 5, data_party=lane.party)
+    if lane.ended:
+        yield element("text", "remark lawless", "crashes", x=NAMES_WIDTH_PX - 5, y=lane.y + 4, text_anchor="end")
     for number, remark in enumerate(lane.remarks):
         kind = "remark lawless" if remark == BYZANTINE else "remark"
         yield element("text", kind, escape_text(remark), x=6, y=lane.y + 22 + number * 17)
 
 
-def _axis(layout: Layout) -> Iterator[str]:
+def _axis(layout: Layout) -> Iterator[Spanned]:
     free = before = 0.0
     for tick in layout.ticks:
-        yield element("rect", "instant", x=tick.x - 2, y=36, width=tick.right - tick.x + 4, height=layout.height - 40)
         if tick.cut:
-            yield element("text", "cut", "//", x=(before + tick.x) / 2, y=28, text_anchor="middle")
+            x = (before + tick.x) / 2
+            yield x, x, element("text", "cut", "//", x=x, y=20, text_anchor="middle")
         if tick.x >= free:
             x = max((tick.x + tick.right) / 2, len(tick.text) * TICK_CHARACTER_PX / 2)
-            yield element("text", "tick", tick.text, x=x, y=28, text_anchor="middle")
+            yield x, x, element("text", "tick", tick.text, x=x, y=20, text_anchor="middle")
             free = x + len(tick.text) * TICK_CHARACTER_PX + 6
         before = tick.right
-    yield element("text", "unit", layout.unit, x=4, y=12)
+
+
+def _instant(tick: Tick, height: float) -> str:
+    return element("rect", "instant", x=tick.x - 2, y=0, width=tick.right - tick.x + 4, height=height - 4)
 
 
 def _shade(shade: Shade) -> str:
@@ -97,13 +141,13 @@ def _shade(shade: Shade) -> str:
 
 def _violation(mark: Mark, height: float) -> str:
     """Draw a ring around the violating event, and a line at its time across all lanes."""
-    line = element("line", "violation-time", x1=mark.x, x2=mark.x, y1=36, y2=height - 4)
-    return line + element("g", "", draw_mark(mark), id="violation")
+    line = element("line", "violation-time", x1=mark.x, x2=mark.x, y1=0, y2=height - 4)
+    return line + _with_tooltip("", mark.tip, draw_mark(mark), id="violation")
 
 
 def _lane(lane: Lane, width: float) -> str:
     line = element("line", f"lane {lane.what}", x1=lane.left, x2=lane.right, y1=lane.y, y2=lane.y)
-    gone = element("line", "gone", x1=lane.right, x2=width - LEFT_MARGIN_PX / 2, y1=lane.y, y2=lane.y)
+    gone = element("line", "gone", x1=lane.right, x2=width - lane.left, y1=lane.y, y2=lane.y)
     return line + gone * lane.ended
 
 
@@ -120,7 +164,7 @@ def _halo(stroke: Stroke, counted_by: int) -> str:
     lines = "".join(_polyline((arrow.x1, arrow.y1), (arrow.x2, arrow.y2)) for arrow in stroke.arrows)
     rings = "".join(element("circle", cx=mark.x, cy=mark.y, r=9) for mark in stroke.marks)
     inside = (element("path", d=lines) if lines else "") + rings
-    return element("g", f"halo {_colour(counted_by)}", inside, data_at=stroke.counted_at)
+    return element("g", f"halo {_colour(counted_by)}", inside, data_at=stroke.counted_at, data_of=_parties(stroke))
 
 
 def _stroke(stroke: Stroke) -> str:
@@ -132,7 +176,13 @@ def _stroke(stroke: Stroke) -> str:
     ]
     late = any(arrow.x2 - arrow.x1 > FAINT_ARROW_WIDTH_PX for arrow in stroke.arrows)
     counted = " counted" if stroke.counted_by is not None else " late" if late else ""
-    return _with_tooltip(f"stroke {_colour(stroke.process)}{counted}", stroke.tip, "".join(parts))
+    return _with_tooltip(
+        f"stroke {_colour(stroke.process)}{counted}", stroke.tip, "".join(parts), data_of=_parties(stroke)
+    )
+
+
+def _parties(stroke: Stroke) -> str:
+    return f"p{stroke.process} {stroke.peer}"
 
 
 def draw_arrow(arrow: Arrow) -> str:

@@ -5,7 +5,10 @@ A *party* is a process or a memory, and its *lane* is its horizontal line in the
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+import math
+from bisect import bisect_right, insort
+from collections.abc import Iterable, Iterator, Sequence
+from operator import attrgetter
 
 from rayrdma.laboratory.results.diagram.formatting import format_parties, format_trace_value, operation_labels, shorten
 from rayrdma.model.operations import READ_KINDS
@@ -25,31 +28,49 @@ from rayrdma.model.trace import (
     WentDown,
 )
 
-from .shapes import LABEL_CHARACTER_PX, LABEL_ROW_OFFSETS_PX, PROCESS_LINE_OFFSET_PX, Label, Lane
-from .timeline import Timeline, party_of
+from .shapes import LABEL_CHARACTER_PX, Label, Lane
+from .timeline import Timeline
 
-READ_LABEL_OFFSET_PX = 19
+STEP_ROWS_PX, EVENT_ROW_PX, READ_ROW_PX = (-29, -14), 22, -19
+COMPACT_STEP_ROWS_PX, COMPACT_EVENT_ROW_PX = (-8,), 18
+"""The offsets of the rows of labels from their lane's line."""
+LABEL_GAP_PX = 8
+MAX_SHIFT_PX = 120
+"""How far the label of a decision or a fault may move to the right, if another such label is in its place."""
+MAJOR_EVENTS = (Decided, Crashed, Restarted, WentDown)
 LabelCandidate = tuple[float, Sequence[str], int]
 """A label to place: its x coordinate, its wordings from longest to shortest, and its event's trace position."""
 
 
-def labels_of(lane: Lane, timeline: Timeline, n: int) -> Iterator[Label]:
-    """Yield a process's labels: operations and messages above its line, and events such as decisions below it."""
-    above = [lane.y - PROCESS_LINE_OFFSET_PX + row for row in LABEL_ROW_OFFSETS_PX]
-    yield from _place("step", sorted(_steps(lane, timeline, n)), lane.number, above, timeline.width)
-    yield from _place("event", sorted(_events(lane, timeline)), lane.number, [lane.y + 22], timeline.width)
+def labels_of(lane: Lane, timeline: Timeline, n: int, violation: int | None = None) -> list[Label]:
+    """Return a process's labels: operations and messages above its line, and events such as decisions below it.
+
+    The event at the trace position ``violation`` has the first claim to space, and decisions and faults the second.
+    """
+    offsets = COMPACT_STEP_ROWS_PX if lane.is_compact else STEP_ROWS_PX
+    above = [_Row("step", lane.y + offset, lane.number, timeline.width) for offset in offsets]
+    _place(_steps(lane, timeline, n), above)
+    below = _Row(
+        "event", lane.y + (COMPACT_EVENT_ROW_PX if lane.is_compact else EVENT_ROW_PX), lane.number, timeline.width
+    )
+    texts = list(_events(lane, timeline))
+    major = {at for at, event in timeline.by_party.get(lane.party, ()) if isinstance(event, MAJOR_EVENTS)} - {violation}
+    _place([text for text in texts if text[2] == violation], [below])
+    _place_major([text for text in texts if text[2] in major], below)
+    _place([text for text in texts if text[2] != violation and text[2] not in major], [below])
+    return [label for row in (*above, below) for label in row.labels]
 
 
-def read_labels(lane: Lane, timeline: Timeline) -> Iterator[Label]:
-    """Yield a label for each read on a memory's lane, showing the value that was read."""
+def read_labels(lane: Lane, timeline: Timeline) -> list[Label]:
+    """Return a label for each read on a memory's lane, showing the value that was read."""
     texts: list[LabelCandidate] = []
-    for position, event in timeline.drawn:
-        if not isinstance(event, TookEffect) or event.response is NAK:
-            continue
-        if event.operation in READ_KINDS and party_of(event) == lane.party:
+    for position, event in timeline.by_party.get(lane.party, ()):
+        if isinstance(event, TookEffect) and event.response is not NAK and event.operation in READ_KINDS:
             found = format_trace_value(event.response, 40)
             texts.append((timeline.x[position] + 7, [found, shorten(found, 16)], position))
-    yield from _place("step", sorted(texts), -1, [lane.y - READ_LABEL_OFFSET_PX], timeline.width)
+    row = _Row("step", lane.y + READ_ROW_PX, -1, timeline.width)
+    _place(texts, [row])
+    return row.labels
 
 
 def first_fitting(wordings: Sequence[str], width: float) -> str:
@@ -57,32 +78,54 @@ def first_fitting(wordings: Sequence[str], width: float) -> str:
     return next((form for form in wordings if len(form) * LABEL_CHARACTER_PX <= width), "")
 
 
-def _place(
-    kind: str, texts: Sequence[LabelCandidate], process: int, rows: Sequence[float], width: float
-) -> Iterator[Label]:
-    """Yield non-overlapping labels in the given rows. Omit a text that does not fit; its tooltip shows it."""
-    ends = [0.0] * len(rows)
+class _Row:
+    """A row of labels that do not overlap, from left to right."""
+
+    def __init__(self, kind: str, y: float, process: int, width: float) -> None:
+        self._kind, self._y, self._process, self._width = kind, y, process, width
+        self.labels: list[Label] = []
+
+    def gap(self, x: float) -> tuple[float, float]:
+        """Return the free interval that begins at ``x``, or after the label that covers ``x``. It may be empty."""
+        index = bisect_right(self.labels, x, key=attrgetter("x"))
+        left = max(x, self.labels[index - 1].right + LABEL_GAP_PX) if index else x
+        return left, self.labels[index].x - LABEL_GAP_PX if index < len(self.labels) else self._width - 4
+
+    def add(self, x: float, text: str, at: int) -> None:
+        """Add a label, unless its text is empty."""
+        if text:
+            insort(self.labels, Label(self._kind, x, self._y, text, self._process, at), key=attrgetter("x"))
+
+
+def _place(candidates: Iterable[LabelCandidate], rows: Sequence[_Row]) -> None:
+    """Add labels to the rows. Omit a text that does not fit before the next one; its tooltip shows it."""
+    texts = sorted(candidates)
     for number, (x, wordings, at) in enumerate(texts):
-        free = [row for row in range(len(rows)) if ends[row] <= x]
-        if not free:
-            continue
-        following = number + len(free)  # the index of the next label that will need this row
-        limit = texts[following][0] if following < len(texts) else width - 4
-        if text := first_fitting(wordings, limit - x):
-            label = Label(kind, x, rows[free[0]], text, process, at)
-            ends[free[0]] = label.right + 8
-            yield label
+        if free := [row for row in rows if row.gap(x)[0] == x]:
+            following = number + len(free)  # the index of the next label that will need this row
+            limit = min(free[0].gap(x)[1], texts[following][0] if following < len(texts) else math.inf)
+            free[0].add(x, first_fitting(wordings, limit - x), at)
+
+
+def _place_major(texts: Sequence[LabelCandidate], row: _Row) -> None:
+    """Add labels that do not give way to the next one. They take their shortest wording, and the next one moves."""
+    for number, (x, wordings, at) in enumerate(texts, 1):
+        left, right = row.gap(x)
+        following = texts[number][0] - LABEL_GAP_PX if number < len(texts) else right
+        if left - x <= MAX_SHIFT_PX:
+            text = first_fitting(wordings, min(right, following) - left) or first_fitting(wordings[-1:], right - left)
+            row.add(left, text, at)
 
 
 def _steps(lane: Lane, timeline: Timeline, n: int) -> Iterator[LabelCandidate]:
     """Yield the label of each operation and message of a process, once even if it goes to several parties."""
     operations: dict[tuple[float, str], tuple[list[str], int]] = {}
     messages: dict[tuple[float, str, str], tuple[list[str], int]] = {}
-    for position, event in timeline.drawn:
-        if isinstance(event, Issued) and f"p{event.process}" == lane.party:
+    for position, event in timeline.by_party.get(lane.party, ()):
+        if isinstance(event, Issued):
             wordings = operation_labels(event.operation, event.region, event.register, event.argument)
             operations.setdefault((timeline.x[position], wordings[0]), (wordings, position))
-        elif isinstance(event, Sent) and f"p{event.process}" == lane.party:
+        elif isinstance(event, Sent):
             key = timeline.x[position], format_trace_value(event.message, 40), type(event.message).__name__
             messages.setdefault(key, ([], position))[0].append(f"p{event.to}")
     for (x, _), (wordings, at) in operations.items():
@@ -93,10 +136,9 @@ def _steps(lane: Lane, timeline: Timeline, n: int) -> Iterator[LabelCandidate]:
 
 
 def _events(lane: Lane, timeline: Timeline) -> Iterator[LabelCandidate]:
-    restarts = {(party_of(event), event.time) for _, event in timeline.drawn if isinstance(event, Restarted)}
-    for position, event in timeline.drawn:
-        if party_of(event) != lane.party:
-            continue
+    own = timeline.by_party.get(lane.party, ())
+    restarts = {event.time for _, event in own if isinstance(event, Restarted)}
+    for position, event in own:
         x = timeline.x[position] + 9
         match event:
             case Decided() if event.slot:
@@ -109,7 +151,7 @@ def _events(lane: Lane, timeline: Timeline) -> Iterator[LabelCandidate]:
             case Decided():
                 yield (
                     x,
-                    [f"decides {format_trace_value(event.value, 24)}", format_trace_value(event.value, 8)],
+                    [f"decides {format_trace_value(event.value, 24)}", format_trace_value(event.value, 12)],
                     position,
                 )
             case LeaderChanged():
@@ -129,7 +171,7 @@ def _events(lane: Lane, timeline: Timeline) -> Iterator[LabelCandidate]:
                 yield x, [f"refuses p{event.liar}"], position
             case WentDown():
                 yield x, ["goes down", "down"], position
-            case CameUp() if (lane.party, event.time) not in restarts:
+            case CameUp() if event.time not in restarts:
                 yield x - 6, ["comes up", "up"], position
             case Paused():
                 yield x - 6, ["paused"], position

@@ -7,7 +7,7 @@ marks of one operation or message. A *trace position* is the index of an event i
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from rayrdma.laboratory.checks.observation import Observation
@@ -48,12 +48,13 @@ from .shapes import (
     BAND_HEIGHT_PX,
     BYZANTINE,
     COLLAPSED_LANE_PX,
+    COMPACT_LANE_PX,
+    COMPACT_LINE_OFFSET_PX,
     LEFT_MARGIN_PX,
     MEMORY_LANE_PX,
     MEMORY_LINE_OFFSET_PX,
     PROCESS_LANE_PX,
     PROCESS_LINE_OFFSET_PX,
-    RIGHT_MARGIN_PX,
     TOP_MARGIN_PX,
     Arrow,
     Band,
@@ -63,10 +64,21 @@ from .shapes import (
     Shade,
     Stroke,
 )
-from .timeline import SLOT_WIDTH_PX, Timeline, build_timeline, parties_of, party_of
+from .timeline import (
+    MAX_DRAWN_EVENTS,
+    SLOT_WIDTH_PX,
+    Timeline,
+    build_timeline,
+    end_of_focus,
+    parties_of,
+    party_of,
+    window,
+)
 
 MAX_PARTIES_ALWAYS_SHOWN = 16
 """Up to this many parties (processes and memories) all get a lane. In a larger run, only active ones do."""
+MAX_ROOMY_PROCESSES = 6
+"""The lanes of more processes than this are compact, so that ten of them and their memories fit a window."""
 OPEN_ARROW_GAP_PX, OPEN_ARROW_WIDTH_PX = 15, 40
 """Pixel limits for an arrow that never arrives: its vertical gap to the target lane, and its maximum width."""
 
@@ -90,18 +102,21 @@ def lay_out(
     deciding: Sequence[DecisionQuorum],
     focus: int | None = None,
     violation: int | None = None,
+    max_events: int = MAX_DRAWN_EVENTS,
 ) -> Layout:
     """Return the layout of a run.
 
-    The event at the trace position ``violation`` is marked. A long run is cropped to end shortly after that event,
-    or else after the position ``focus``, or else after its last decision.
+    The event at the trace position ``violation`` is marked. A run of more than ``max_events`` is cropped to end shortly
+    after that event, or else after the position ``focus``, or else after its last decision.
     """
     has_latency = observation.links is not None and observation.links.latency != 1
-    timeline = build_timeline(trace.events, trace.live, focus if violation is None else violation, has_latency)
-    first = timeline.drawn[0][0] if timeline.drawn else 0
-    last = first + len(timeline.drawn)
-    layout = Layout(timeline.width, 0, timeline.unit, first, last, len(trace.events), timeline.ticks, timeline.x)
-    layout.lanes, layout.height = _lanes(observation, timeline, trace.has_effects)
+    total, focus_end = len(trace.events), end_of_focus(trace.events, focus if violation is None else violation)
+    positions = window(total, focus_end, max_events)
+    first, last = positions.start, positions.stop
+    timeline = build_timeline(trace.events, positions, trace.live, has_latency)
+    layout = Layout(timeline.width, 0, timeline.unit, first, last, focus_end, total, timeline.ticks, timeline.x)
+    crashes = _crashes(observation, trace, timeline, last)
+    layout.lanes, layout.height = _lanes(observation, timeline, crashes, trace.has_effects)
     changed = permission_changes(observation, trace.events[:last]) if trace.has_effects else []
     if trace.has_effects:
         layout.bands = _bands(observation, changed, timeline, layout.lanes)
@@ -113,52 +128,64 @@ def lay_out(
         layout.violation = Mark("violation", timeline.x[violation], y, -1, at=violation)
     for lane in layout.lanes:
         if lane.what == "process":
-            layout.labels += labels_of(lane, timeline, observation.n)
+            layout.labels += labels_of(lane, timeline, observation.n, violation)
         else:
             layout.labels += read_labels(lane, timeline)
     return layout
 
 
-def _lanes(observation: Observation, timeline: Timeline, has_effects: bool) -> tuple[list[Lane], float]:
-    """Return the lanes and the diagram's total height. The lane of a party with no events is collapsed."""
-    active = {party for _, event in timeline.drawn for party in parties_of(event)}
-    did = {party_of(event) for _, event in timeline.drawn}
-    if observation.n + observation.memories <= MAX_PARTIES_ALWAYS_SHOWN:
-        active |= {f"p{id}" for id in range(observation.n)} | {f"m{memory}" for memory in range(observation.memories)}
+def _crashes(observation: Observation, trace: Trace, timeline: Timeline, last: int) -> dict[str, float]:
+    """Return the x coordinate of each party's crash before the position ``last``, which is 0 if it is not drawn."""
     crashes = {
-        f"{event.what[0]}{event.number}": timeline.x[position]
-        for position, event in timeline.drawn
+        party_of(event): timeline.x.get(position, 0.0)
+        for position, event in enumerate(trace.events[:last])
         if isinstance(event, Crashed)
     }
-    right, y = timeline.width - RIGHT_MARGIN_PX / 2, float(TOP_MARGIN_PX)
-    regions = [shorten(region.name, 15) for region in observation.regions if has_dynamic_permission(region)]
-    names = observation.graph.names if observation.graph is not None else ()
-    lanes = []
-    for party in (
-        *(f"p{id}" for id in range(observation.n)),
-        *(f"m{number}" for number in range(observation.memories)),
-    ):
-        if party not in active:
-            continue
-        number, process = int(party[1:]), party[0] == "p"
-        remarks = tuple(regions) if party in did and has_effects else ()
-        if process:
-            silent = not has_effects and party not in did
-            client = number >= observation.n - observation.protocol.clients
-            remarks = (shorten(names[number], 15),) if number < len(names) else ()
-            remarks += ("client",) * client + (BYZANTINE,) * (number in observation.byzantine)
-            remarks += ("left no trace",) * silent
-        height, line = (
-            (PROCESS_LANE_PX, PROCESS_LINE_OFFSET_PX)
-            if process
-            else (MEMORY_LANE_PX + len(remarks) * BAND_HEIGHT_PX, MEMORY_LINE_OFFSET_PX)
-        )
-        if has_effects and not (party in did or remarks):
+    # A process that crashed in an earlier round has no event in this one.
+    silent = {f"p{id}" for id in observation.crashed if trace.has_effects}.difference(map(party_of, trace.events))
+    return dict.fromkeys(silent, 0.0) | crashes
+
+
+def _lanes(
+    observation: Observation, timeline: Timeline, crashes: Mapping[str, float], has_effects: bool
+) -> tuple[list[Lane], float]:
+    """Return the lanes and the diagram's total height. The lane of a party with no events is collapsed."""
+    parties = [*(f"p{id}" for id in range(observation.n)), *(f"m{number}" for number in range(observation.memories))]
+    if len(parties) > MAX_PARTIES_ALWAYS_SHOWN:
+        active = {party for _, event in timeline.drawn for party in parties_of(event)}
+        parties = [party for party in parties if party in active]
+    is_compact = sum(party[0] == "p" for party in parties) > MAX_ROOMY_PROCESSES
+    left, right, y = LEFT_MARGIN_PX / 2, timeline.width - LEFT_MARGIN_PX / 2, float(TOP_MARGIN_PX)
+    lanes: list[Lane] = []
+    for party in parties:
+        what, has_events = "process" if party[0] == "p" else "memory", party in timeline.by_party
+        remarks = _remarks(observation, party, has_events, has_effects)
+        if has_effects and not (has_events or remarks):
             height, line = COLLAPSED_LANE_PX, COLLAPSED_LANE_PX // 2
-        end, what = crashes.get(party, right), "process" if process else "memory"
-        lanes.append(Lane(party, what, number, y + line, LEFT_MARGIN_PX / 2, end, party in crashes, remarks))
+        elif what == "memory":
+            height, line = MEMORY_LANE_PX + len(remarks) * BAND_HEIGHT_PX, MEMORY_LINE_OFFSET_PX
+        elif is_compact:
+            height, line = COMPACT_LANE_PX + len(remarks) * BAND_HEIGHT_PX, COMPACT_LINE_OFFSET_PX
+        else:
+            height, line = PROCESS_LANE_PX, PROCESS_LINE_OFFSET_PX
+        if is_compact and what == "memory" and lanes[-1].what == "process":
+            y += BAND_HEIGHT_PX  # the labels of reads would touch those of the last process
+        end = max(left, crashes.get(party, right))
+        lanes.append(Lane(party, what, int(party[1:]), y + line, left, end, party in crashes, remarks, is_compact))
         y += height
     return lanes, y + 12
+
+
+def _remarks(observation: Observation, party: str, has_events: bool, has_effects: bool) -> tuple[str, ...]:
+    """Return the lines below a party's name. Those of a memory name its bands."""
+    if party[0] == "m":
+        regions = filter(has_dynamic_permission, observation.regions if has_events and has_effects else ())
+        return tuple(shorten(region.name, 15) for region in regions)
+    number, names = int(party[1:]), observation.graph.names if observation.graph is not None else ()
+    is_client = number >= observation.n - observation.protocol.clients
+    remarks: tuple[str, ...] = (shorten(names[number], 15),) if number < len(names) else ()
+    remarks += ("client",) * is_client + (BYZANTINE,) * (number in observation.byzantine)
+    return remarks + ("left no trace",) * (not has_effects and not has_events)
 
 
 def _bands(
@@ -208,12 +235,14 @@ class _Strokes:
             if arrows:
                 change = self._changed.get(exchange.effect if exchange.effect is not None else -1)
                 tip = describe_exchange(exchange, self._when, change)
-                strokes.append(Stroke(exchange.process, tip, arrows, marks, *counted.get(id(exchange), (None, 0))))
+                by = counted.get(id(exchange), (None, 0))
+                strokes.append(Stroke(exchange.process, f"m{exchange.memory}", tip, arrows, marks, *by))
         for message in self._trace.messages:
             arrows, marks = self._message_arrows(message)
             if arrows or marks:
                 tip = describe_message(message, self._when)
-                strokes.append(Stroke(message.sender, tip, arrows, marks, *counted.get(id(message), (None, 0))))
+                by = counted.get(id(message), (None, 0))
+                strokes.append(Stroke(message.sender, f"p{message.to}", tip, arrows, marks, *by))
         return strokes
 
     def _operation_arrows(self, exchange: Exchange) -> Legs:

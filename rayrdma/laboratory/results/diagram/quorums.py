@@ -122,6 +122,15 @@ class Trace:
         """All messages in the trace."""
         return messages_of(self.events)
 
+    def sources(self) -> dict[int, int]:
+        """Map the position of each delivery, effect and response to that of the event that started its trip."""
+        trips = [(message.sent, message.delivered) for message in self.messages]
+        for exchange in self.exchanges:
+            answered = exchange.issued if exchange.effect is None else exchange.effect
+            trips += (exchange.issued, exchange.effect), (answered, exchange.responded)
+        # A duplicate has no send of its own, and a live run's clocks may put a send after its delivery.
+        return {end: start for start, end in trips if start is not None and end is not None and start < end}
+
     def decision_quorums(self) -> list[DecisionQuorum]:
         """Return every decision with its inferred quorum, in trace order."""
         return [

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-LEFT_MARGIN_PX, RIGHT_MARGIN_PX, TOP_MARGIN_PX = 26, 90, 54
+LEFT_MARGIN_PX, RIGHT_MARGIN_PX, TOP_MARGIN_PX = 26, 150, 6
 """The margins around the diagram's events, in pixels."""
-PROCESS_LANE_PX, PROCESS_LINE_OFFSET_PX, LABEL_ROW_OFFSETS_PX = 82, 46, (17, 32)
+PROCESS_LANE_PX, PROCESS_LINE_OFFSET_PX = 82, 46
+COMPACT_LANE_PX, COMPACT_LINE_OFFSET_PX = 42, 22
 MEMORY_LANE_PX, MEMORY_LINE_OFFSET_PX, BAND_HEIGHT_PX = 46, 24, 17
 COLLAPSED_LANE_PX = 26
-"""Lane geometry in pixels: the height of each kind of lane, and the offsets of its line, label rows and bands."""
+"""Lane geometry in pixels: the height of each kind of lane, and the offsets of its line and bands."""
 BYZANTINE = "Byzantine"
 """The remark shown below the name of a Byzantine process."""
 LABEL_CHARACTER_PX = 6.3
@@ -22,7 +23,10 @@ LABEL_CHARACTER_PX = 6.3
 
 @dataclass
 class Lane:
-    """The horizontal line of one process or memory. If ``ended`` is True, it crashed at the x coordinate ``right``."""
+    """The horizontal line of one process or memory. If ``ended`` is True, it crashed at the x coordinate ``right``.
+
+    A compact lane has one row of labels above its line, and not two.
+    """
 
     party: str
     what: str
@@ -32,6 +36,7 @@ class Lane:
     right: float
     ended: bool = False
     remarks: tuple[str, ...] = ()
+    is_compact: bool = False
 
 
 @dataclass
@@ -96,11 +101,13 @@ class Stroke:
     """The arrows and marks of one operation or message.
 
     Attributes:
+        peer: the name of the party to which ``process`` sent it.
         counted_by: the process whose decision counted this operation or message, or None.
         counted_at: the trace position of that decision.
     """
 
     process: int
+    peer: str
     tip: str
     arrows: list[Arrow]
     marks: list[Mark]
@@ -154,6 +161,7 @@ class Layout:
     Attributes:
         unit: the unit of the time axis.
         first, last: the half-open range of trace positions that is drawn.
+        focus_end: the trace position shortly after the violation, or else after the decisions.
         total: the number of events in the trace.
         x: maps the trace position of each drawn event to its x coordinate.
         violation: the mark around the event with which a violation first shows, or None.
@@ -164,6 +172,7 @@ class Layout:
     unit: str
     first: int
     last: int
+    focus_end: int
     total: int
     ticks: list[Tick]
     x: dict[int, float]

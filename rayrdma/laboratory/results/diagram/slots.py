@@ -15,11 +15,11 @@ from rayrdma.replication.consensus.entries import NOTES
 from .quorums import DecisionQuorum
 
 
-def without_idle_reads(events: Sequence[Event], keep: Event | None = None) -> tuple[list[Event], int]:
+def without_idle_reads(events: Sequence[Event], keep: Sequence[Event] = ()) -> tuple[list[Event], int]:
     """Return the trace without reads that found nothing new, and the number of reads removed.
 
-    Followers of a log poll continuously, and their reads would crowd out everything else. The event ``keep`` always
-    stays, with the other events of its operation.
+    Followers of a log poll continuously, and their reads would crowd out everything else. The events in ``keep``
+    always stay, with the other events of their operations.
     """
     seen: dict[Any, Any] = {}
     idle: set[tuple[int, int]] = set()
@@ -31,14 +31,14 @@ def without_idle_reads(events: Sequence[Event], keep: Event | None = None) -> tu
             if nothing or read.response == seen.get(place):
                 idle.add((read.process, read.number))
             seen[place] = read.response
-    if isinstance(keep, Issued | TookEffect | Responded):
-        idle.discard((keep.process, keep.number))
+    idle -= {(event.process, event.number) for event in keep if isinstance(event, Issued | TookEffect | Responded)}
+    kept_ids = set(map(id, keep))
     kept = [
         event
         for event in events
         if not (isinstance(event, Issued | TookEffect | Responded) and (event.process, event.number) in idle)
         # Also drop the trace annotations that only repeat what the messages and decisions show.
-        and not (isinstance(event, Noted) and _is_bookkeeping(event) and event is not keep)
+        and not (isinstance(event, Noted) and _is_bookkeeping(event) and id(event) not in kept_ids)
     ]
     return kept, len(idle)
 
@@ -47,8 +47,8 @@ def _is_bookkeeping(note: Noted) -> bool:
     return note.what in (REQUEST_NOTE, RESULT_NOTE, EXECUTED) or str(note.what).startswith("_")
 
 
-def describe_slots(deciding: Sequence[DecisionQuorum]) -> Iterator[tuple[int, str]]:
-    """Yield, for each slot, the process that decided it first and a sentence that describes the slot."""
+def describe_slots(deciding: Sequence[DecisionQuorum]) -> Iterator[tuple[DecisionQuorum, str]]:
+    """Yield, for each slot, its first decision and a sentence that describes the slot."""
     slots: dict[int, list[DecisionQuorum]] = {}
     for each in deciding:
         slots.setdefault(each.decided.slot, []).append(each)
@@ -61,6 +61,6 @@ def describe_slots(deciding: Sequence[DecisionQuorum]) -> Iterator[tuple[int, st
             if other.decided.value != first.decided.value:
                 followed += f"; p{other.decided.process} decided {format_trace_value(other.decided.value, 60)}"
         yield (
-            first.decided.process,
+            first,
             f"Slot {slot}, {format_trace_value(first.decided.value, 60)}: {who} decided it{after}{followed}.",
         )

@@ -22,6 +22,7 @@ from typing import Any
 import msgspec
 
 from rayrdma.laboratory.results.diagram.exchanges import messages_of
+from rayrdma.model.cached import cached_property
 from rayrdma.model.trace import (
     Crashed,
     Decided,
@@ -38,14 +39,14 @@ from rayrdma.model.trace import (
 
 from .shapes import LEFT_MARGIN_PX, RIGHT_MARGIN_PX, Tick
 
-MAX_DRAWN_EVENTS = 1000
+MAX_DRAWN_EVENTS = 100_000
 """The maximum number of events drawn. A longer trace is cropped to end near its violation or its decisions."""
 EVENTS_AFTER_DECISION = 40
 """The number of events that a cropped diagram shows after the last decision, if the trace has that many."""
-PREFERRED_WIDTH_PX, MIN_DELAY_WIDTH_PX, MAX_DELAY_WIDTH_PX = 990, 44, 110
+PREFERRED_WIDTH_PX, MIN_DELAY_WIDTH_PX, MAX_DELAY_WIDTH_PX = 900, 44, 110
 """The preferred width of a diagram, and the minimum and maximum width of one delay, in pixels.
 
-A short run is scaled to the preferred width, so that it fits a 1,300-pixel window. A long run is wider.
+A short run is scaled to the preferred width, so that it fits a 1,280-pixel window. A long run is wider.
 """
 MIN_USUAL_GAP_WIDTH_PX = 26
 """The minimum width of the median gap between instants, if the axis is in milliseconds. It has many more instants."""
@@ -84,6 +85,14 @@ class Timeline:
         """The unit of the time axis."""
         return "µs since the first event of the run" if self.live else "ms" if self.is_timed else "delays"
 
+    @cached_property
+    def by_party(self) -> dict[str, list[tuple[int, Event]]]:
+        """The items of ``drawn``, by the party on whose lane they are drawn."""
+        found: dict[str, list[tuple[int, Event]]] = {}
+        for item in self.drawn:
+            found.setdefault(party_of(item[1]), []).append(item)
+        return found
+
     def format_time(self, time: float, decimals: int = MAX_DECIMALS) -> str:
         """Format a time in the unit of the axis."""
         if self.live:
@@ -91,25 +100,23 @@ class Timeline:
         return f"{time:,.{decimals}f}".rstrip("0").rstrip(".") if self.is_timed else f"{time:.0f}"
 
 
-def window(events: Sequence[Event], focus: int | None = None, max_events: int = MAX_DRAWN_EVENTS) -> tuple[int, int]:
-    """Return the half-open range of trace positions to draw, which holds at most ``max_events`` events.
-
-    The range ends shortly after the position ``focus``. That defaults to the last decision, or to the end of the trace
-    if there is no decision.
-    """
+def end_of_focus(events: Sequence[Event], focus: int | None = None) -> int:
+    """Return the trace position shortly after ``focus``, which defaults to the last decision, or else to the end."""
     if focus is None:
         decided = (at for at in range(len(events) - 1, -1, -1) if isinstance(events[at], Decided))
         focus = next(decided, len(events))
-    last = max(min(len(events), max_events), min(len(events), focus + 1 + EVENTS_AFTER_DECISION))
-    return (0, len(events)) if len(events) <= max_events else (last - max_events, last)
+    return min(len(events), focus + 1 + EVENTS_AFTER_DECISION)
 
 
-def build_timeline(
-    events: Sequence[Event], live: bool, focus: int | None = None, has_latency: bool = False
-) -> Timeline:
-    """Select the events to draw, and return their `Timeline`. ``has_latency`` says that a trip is not one delay."""
-    first, last = window(events, focus)
-    drawn = list(enumerate(events))[first:last]
+def window(total: int, focus_end: int, max_events: int) -> range:
+    """Return the trace positions to draw: all, or else ``max_events`` of them that reach at least to ``focus_end``."""
+    last = max(min(total, max_events), focus_end)
+    return range(max(0, last - max_events), last)
+
+
+def build_timeline(events: Sequence[Event], positions: range, live: bool, has_latency: bool = False) -> Timeline:
+    """Return the `Timeline` of the events at ``positions``. ``has_latency`` says that a trip is not one delay."""
+    drawn = [(position, events[position]) for position in positions]
     slots = _slots(drawn)
     deepest: dict[float, int] = {}
     for position, event in drawn:

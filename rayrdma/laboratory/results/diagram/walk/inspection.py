@@ -35,8 +35,7 @@ def inspect_process(stepper: Stepper, id: int, table: StateTable) -> None:
     """Update ``table`` with the current state of the process with the given id."""
     party, process = f"p{id}", stepper.processes[id]
     if process.crashed or process.is_down:
-        table.put(party, STATE, "waits for", None)
-        table.replace(party, TASKS, {})
+        _forget_tasks(party, table)
         return
     if stepper.protocol.elects:
         table.put(party, STATE, "leader", f"p{process.omega}")
@@ -52,6 +51,17 @@ def inspect_process(stepper: Stepper, id: int, table: StateTable) -> None:
     table.put(party, STATE, "waits for", wait.removeprefix("needs "))
     table.replace(party, FIELDS, fields)
     table.replace(party, TASKS, tasks)
+
+
+def forget_inspection(id: int, table: StateTable) -> None:
+    """Remove the rows of a process that only `inspect_process` keeps up to date."""
+    _forget_tasks(f"p{id}", table)
+    table.replace(f"p{id}", FIELDS, {})
+
+
+def _forget_tasks(party: str, table: StateTable) -> None:
+    table.put(party, STATE, "waits for", None)
+    table.replace(party, TASKS, {})
 
 
 def _fields(protocol: Protocol) -> Iterator[tuple[str, str]]:

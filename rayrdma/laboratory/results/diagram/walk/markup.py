@@ -9,9 +9,14 @@ import msgspec
 
 from .steps import Walk
 
-WALK_CSS, SCRIPT, _FRAME = (
-    (files(__package__) / f"walk.{kind}").read_text(encoding="utf-8") for kind in ("css", "js", "html")
-)
+
+def _read(name: str) -> str:
+    return (files(__package__) / name).read_text(encoding="utf-8")
+
+
+WALK_CSS, _FRAME = _read("walk.css"), _read("walk.html")
+SCRIPT = "{\n" + "".join(map(_read, ("causes.js", "view.js", "panels.js", "walk.js"))) + "}"
+"""The scripts, in one block so that they share their names and add none to the window."""
 
 
 def wrap_diagram(diagram: str, walk: Walk) -> str:

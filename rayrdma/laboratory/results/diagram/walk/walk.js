@@ -1,248 +1,204 @@
-// Displays the steps that steps.py computed. This script runs no protocol code, and inserts all data as text, not HTML.
-{
-  const $ = (id) => document.getElementById(id);
-  const walk = JSON.parse($("walk-data").textContent);
-  const last = walk.steps.length - 1;
-  const [violationStep, violationText] = walk.violation ?? [];
-  const frame = document.querySelector(".spacetime");
-  const drawing = frame.querySelector("svg.run");
-  const parts = [...drawing.querySelectorAll("[data-at]")].map((part) => {
-    return { part, at: Number(part.dataset.at), arrives: Number(part.dataset.arrives ?? part.dataset.at) };
-  });
-  const cursor = drawing.appendChild(document.createElementNS(drawing.namespaceURI, "circle"));
-  cursor.id = "cursor";
-  const byName = new Intl.Collator("en", { numeric: true }).compare;
+// Moves through the steps that steps.py computed. No script runs protocol code, or inserts a run's data as HTML.
 
-  let now = last;
-  const choices = new Map(); // maps a step to the alternative events that the user chose after it, with their lines
-  const folded = new Set(["tasks"]); // the titles of the collapsed sections
+const MAX_SENTENCES = 12;
+const MAX_LISTED_LANDMARKS = 300; // in each group; the search finds the others
+const LISTED_CAUSES = 7;
+const STEP_FRAGMENT = /^#step=(\d+)$/;
 
-  function make(tag, className, ...inside) {
-    const made = Object.assign(document.createElement(tag), { className });
-    made.append(...inside);
-    return made;
-  }
+const walk = JSON.parse($("walk-data").textContent);
+const events = new Events(walk);
+const view = new View(document.querySelector(".spacetime"), $("controls"));
+const last = walk.steps.length - 1;
+const isAlone = window.top === window.self; // and not in an iframe of the manual
 
-  // Use aria-disabled, because a button with the disabled attribute would lose the keyboard focus.
-  const allow = (id, allowed) => $(id).setAttribute("aria-disabled", !allowed);
+let now = last;
+let current; // the position of the event in focus; undefined in a step without events
+let filter = {}; // either empty, or has a `party`, or has the `past` of an event, its `chain` and that chain's `arrivals`
 
-  function go(step, follow = true) {
-    now = Math.max(0, Math.min(last, step));
-    const { told } = walk.steps[now];
-    $("slider").value = now;
-    $("count").textContent = `step ${now} of ${last}`;
-    const present = now ? told[0] : "The start of the diagram.";
-    $("present").textContent = now === violationStep ? `The violation first shows here: ${violationText}` : present;
-    $("present").classList.toggle("violating", now === violationStep);
-    $("doing").textContent = told.map((sentence) => `${sentence}.`).join(" ");
-    for (const id of ["to-start", "back"]) allow(id, now > 0);
-    for (const id of ["forward", "to-end"]) allow(id, now < last);
-    showDiagram(follow);
-    showParties();
-    showChoice();
-  }
+const headline = (step) => (step ? walk.steps[step].told[0] : "The start of the diagram.");
 
-  // The diagram
-
-  function showDiagram(follow) {
-    const { end, place } = walk.steps[now];
-    const start = now ? walk.steps[now - 1].end : end;
-    for (const { part, at, arrives } of parts) {
-      part.classList.toggle("future", at >= end && now < last);
-      part.classList.toggle("under-way", at < end && arrives >= end && now < last);
-      part.classList.toggle("present", start <= arrives && arrives < end);
-    }
-    const [cx, cy] = place ?? [0, 0];
-    for (const [name, value] of Object.entries({ cx, cy, r: place ? 12 : 0 })) cursor.setAttribute(name, value);
-    const room = frame.clientWidth - frame.querySelector("svg.names").clientWidth;
-    const seen = cx > frame.scrollLeft + 0.1 * room && cx < frame.scrollLeft + 0.8 * room;
-    if (follow && (place || !now) && !seen) frame.scrollLeft = cx - 0.4 * room;
-  }
-
-  // The state panels of processes and memories
-
-  function showParties() {
-    const values = new Map(walk.steps.slice(0, now).flatMap((step) => step.changes));
-    const changes = new Map(walk.steps[now].changes);
-    const lists = new Map(walk.parties.map((party) => [party, walk.sections.map(() => [])]));
-    walk.rows.forEach(([party, section, name], row) => {
-      const before = values.get(row) ?? null;
-      const value = changes.has(row) ? changes.get(row) : before;
-      const changed = now > 0 && changes.has(row);
-      if (value !== null || changed) lists.get(party)[section].push({ name, value, before, changed });
-    });
-    const known = new Set(walk.rows.map(([party]) => party));
-    const cards = walk.parties.filter((party) => known.has(party)).map((party) => card(party, lists.get(party)));
-    $("parties").replaceChildren(...cards);
-    // When the panel is beside the diagram it has its own scrollbar. Scroll just enough to show the first changed row.
-    $("knowing").scrollTop = 0;
-    const changed = $("parties").querySelector(":is(section > dl, [open]) .changed")?.getBoundingClientRect();
-    const panel = $("knowing").getBoundingClientRect();
-    if (changed) $("knowing").scrollTop += Math.max(0, changed.top + 250 - panel.bottom);
-  }
-
-  function card(party, sections) {
-    const colour = party[0] === "p" ? `c${party.slice(1) % 6}` : "c-none";
-    const made = make("section", colour, make("h3", "", party));
-    made.dataset.party = party;
-    sections.forEach((rows, section) => {
-      if (!rows.length) return;
-      const title = walk.sections[section];
-      if (!["", "fields", "tasks"].includes(title)) rows.sort((one, other) => byName(one.name, other.name));
-      const list = make("dl", "", ...rows.map(showRow));
-      if (!title) return made.append(list);
-      const hides = folded.has(title) && rows.some(({ changed }) => changed);
-      const details = make("details", "", make("summary", hides ? "changed" : "", title), list);
-      details.open = !folded.has(title);
-      details.ontoggle = () => {
-        folded[details.open ? "delete" : "add"](title);
-        if (details.open) details.firstChild.className = "";
-      };
-      made.append(details);
-    });
-    return made;
-  }
-
-  // Render one row. If a value has several name=value parts, strike out only the old parts that no longer apply.
-  function showRow({ name, value, before, changed }) {
-    const [parts, old] = [value, before].map((text) => text?.split(/, (?=\w+=)/) ?? []);
-    const gone = changed ? old.filter((part) => !parts.includes(part)).join(", ") : "";
-    const told = make("dd", "", value ?? "", ...(gone ? [" ", make("del", "", gone)] : []));
-    return make("div", changed ? "changed" : "", make("dt", "", name), " ", told);
-  }
-
-  // Alternative next events
-
-  // Return the events still available after the user's choices. An event in flight stays available until it is
-  // chosen, so this needs no simulation. New events that a choice would cause are unknown here.
-  function offered(chosen) {
-    const ended = chosen.map(({ offer }) => offer.ends);
-    const counts = new Map();
-    return walk.offers
-      .filter((offer) => offer.spans.some(([first, final]) => first <= now && now <= final))
-      .filter((offer) => !chosen.some((each) => each.offer === offer))
-      .filter((offer) => !offer.needs.some((party) => ended.includes(party)))
-      .map((offer) => {
-        const count = (counts.get(offer.line) ?? 0) + 1;
-        counts.set(offer.line, count);
-        return { offer, line: count > 1 ? `${offer.line} (${count})` : offer.line };
-      });
-  }
-
-  function showChoice() {
-    const { lines } = walk.steps[now];
-    $("why").textContent = walk.why;
-    $("why").hidden = lines !== null;
-    $("choice").hidden = lines === null;
-    if (lines === null) return;
-    const chosen = choices.get(now) ?? [];
-    const open = offered(chosen);
-    const taken = chosen.length ? null : walk.lines[lines];
-    const groups = new Map([["in flight", []], ["faults", []], ["Omega", []]]);
-    for (const each of open) {
-      const group = each.offer.under_way ? "in flight" : each.offer.needs.includes("omega") ? "Omega" : "faults";
-      const button = make("button", each.line === taken ? "taken" : "", make("span", "", each.line));
-      const detail = [each.offer.detail, each.line === taken && "came next in this run"].filter(Boolean);
-      button.append(...detail.map((text) => make("small", "", text)));
-      button.onclick = () => choose([...chosen, each]);
-      groups.get(group).push(button);
-    }
-    const focused = [...$("offers").querySelectorAll("button")].indexOf(document.activeElement);
-    $("offers").replaceChildren(...[...groups].flatMap(([title, buttons]) => {
-      return buttons.length ? [make("h4", "", title), make("div", "buttons", ...buttons)] : [];
-    }));
-    const buttons = [...$("offers").querySelectorAll("button")];
-    if (focused >= 0) (buttons[focused] ?? buttons.at(-1) ?? $("undo")).focus({ preventScroll: true });
-    $("edge").hidden = !chosen.length;
-    const yours = chosen.length ? ["# chosen:", ...chosen.map(({ line }) => line)] : [];
-    const goOn = $("go-on").checked ? ["and so on"] : [];
-    $("play").value = [...walk.headers, "", ...walk.lines.slice(0, lines), ...yours, ...goOn, ""].join("\n");
-    $("play").scrollTop = $("play").scrollHeight;
-    $("done").textContent = "";
-    allow("undo", chosen.length > 0);
-  }
-
-  function choose(chosen) {
-    choices.set(now, chosen);
-    showChoice();
-  }
-
-  async function copy() {
-    try {
-      await navigator.clipboard.writeText($("play").value);
-      $("done").textContent = "Copied.";
-    } catch {
-      $("play").select();
-      $("done").textContent = "The browser blocked clipboard access. The play is selected, so you can copy it yourself.";
-    }
-  }
-
-  function save() {
-    const link = make("a", "");
-    link.href = `data:text/plain;charset=utf-8,${encodeURIComponent($("play").value)}`;
-    link.download = "play.txt";
-    link.click();
-  }
-
-  // Buttons and keys
-
-  // The first move opens the panels. It scrolls them into view only for a key press, because after a click that
-  // would move the button away from the pointer.
-  function move(step, byPointer = true) {
-    if (!$("walk").className) {
-      $("walk").className = "walking";
-      $("knowing").open = $("choosing").open = true;
-      if (window.top === window.self && !byPointer) $("walk").scrollIntoView();
-    }
-    go(step);
-  }
-
-  // The violating event may come long after the start of its step, so scroll to its own mark.
-  function showViolation() {
-    go(violationStep);
-    const names = frame.querySelector("svg.names").clientWidth;
-    const { x } = $("violation").getBBox();
-    frame.scrollLeft = x - 0.6 * (frame.clientWidth - names);
-    // Scroll the window only if necessary, to keep the verdict in view. An iframe must not scroll the page around it.
-    const { top, bottom } = $("violation").getBoundingClientRect();
-    if (top < $("controls").offsetHeight || bottom > innerHeight - 30) scrollBy(0, top - innerHeight / 2);
-  }
-
-  // Go to the step that a fragment such as #step=3 names. The browser itself handles any other fragment.
-  function followFragment() {
-    const named = /^#step=(\d+)$/.exec(location.hash);
-    if (named) go(Number(named[1]));
-  }
-
-  const moves = { Home: () => 0, ArrowLeft: () => now - 1, ArrowRight: () => now + 1, End: () => last };
-  const buttons = { Home: "to-start", ArrowLeft: "back", ArrowRight: "forward", End: "to-end" };
-  for (const [key, id] of Object.entries(buttons)) $(id).onclick = () => move(moves[key]());
-  document.addEventListener("keydown", (event) => {
-    const modified = event.altKey || event.ctrlKey || event.metaKey || event.shiftKey;
-    if (modified || !(event.key in moves) || event.target === $("play")) return;
-    event.preventDefault();
-    move(moves[event.key](), false);
-  });
-  drawing.onclick = (event) => {
-    const clicked = parts.find(({ part }) => part.contains(event.target));
-    if (!clicked) return;
-    const after = (position) => walk.steps.findIndex(({ end }) => end > position);
-    move(after(clicked.arrives) < 0 ? after(clicked.at) : after(clicked.arrives));
-  };
-  $("to-violation").hidden = !walk.violation;
-  $("to-violation").onclick = showViolation;
-  window.onhashchange = followFragment;
-  $("slider").max = last;
-  $("slider").oninput = () => move($("slider").valueAsNumber);
-  $("undo").onclick = () => choose((choices.get(now) ?? []).slice(0, -1));
-  $("go-on").onchange = showChoice;
-  $("copy").onclick = copy;
-  $("save").onclick = save;
-
-  // In an iframe only the diagram fits, so keep the panels collapsed until the user starts stepping.
-  $("knowing").open = $("choosing").open = window.top === window.self;
-  $("controls").hidden = $("panels").hidden = false;
-  go(last, false);
-  if (location.hash) followFragment();
-  else if (walk.violation) showViolation();
+// Go to a step, and to the event at `position` in it. Scroll to that event unless `follow` is false.
+function go(step, position, follow = true) {
+  now = Math.max(0, Math.min(last, step));
+  const { told, place } = walk.steps[now];
+  const isViolation = position === undefined && now === walk.landmarks[walk.violation]?.step;
+  current = isViolation ? walk.violation : (position ?? events.positionsOf(now)[0]);
+  const landmark = (isViolation || position !== undefined) && walk.landmarks[current];
+  const sentence = landmark ? landmark.told : headline(now);
+  $("present").textContent = current === walk.violation ? `The violation first shows here: ${sentence}` : sentence;
+  $("present").classList.toggle("violating", current === walk.violation);
+  const more = told.length > MAX_SENTENCES ? [`And ${told.length - MAX_SENTENCES} more`] : [];
+  $("doing").textContent = [...told.slice(0, MAX_SENTENCES), ...more].map((each) => `${each}.`).join(" ");
+  $("slider").value = $("number").value = now;
+  $("landmarks").value = landmark ? current : "";
+  for (const id of ["to-start", "back"]) allow(id, neighbour(now, -1) !== now);
+  for (const id of ["forward", "to-end"]) allow(id, neighbour(now, 1) !== now);
+  allow("to-cause", Boolean(causeOfCurrent()));
+  showChain();
+  showParties(filter.party ?? events.partyOf(current));
+  showChoice();
+  const at = landmark ? landmark.place : place;
+  if (follow && (at || !now)) view.reveal(at ?? [0, EDGE_MARGIN_PX]);
+  view.show(stylesOf, at);
 }
+
+function stylesOf({ element, at, arrives, parties }) {
+  const { end } = walk.steps[now];
+  const start = now ? walk.steps[now - 1].end : end;
+  const isLabel = element.matches(".step");
+  const isTraffic = Boolean(parties) || isLabel;
+  const isOfOthers = filter.party && isTraffic && !(parties ?? [events.partyOf(at)]).includes(filter.party);
+  const isNoCause = filter.past && isTraffic && !filter.past.has(arrives);
+  return {
+    future: at >= end && now < last,
+    "under-way": at < end && arrives >= end && now < last,
+    present: start <= arrives && arrives < end,
+    omitted: Boolean(isOfOthers || isNoCause),
+    chain: Boolean(filter.arrivals?.has(arrives) && at < arrives),
+  };
+}
+
+// Filters
+
+// Show all events, only those of a party, or only the causes of the current event.
+function setFilter(name) {
+  if (name === "causes" && current !== undefined) {
+    const chain = events.chainTo(current);
+    filter = { past: events.pastOf(current), chain, arrivals: new Set(chain.map(({ arrival }) => arrival)) };
+  } else {
+    filter = walk.parties.includes(name) ? { party: name } : {};
+  }
+  $("filter").value = filter.past ? "causes" : (filter.party ?? "");
+  view.frame.dataset.filter = filter.past ? "causes" : filter.party ? "party" : "";
+  for (const lane of view.frame.querySelectorAll(".name")) lane.classList.toggle("chosen", lane.dataset.party === name);
+  // The current event may be on another lane, and then the reader would see nothing of the chosen party.
+  const step = passes(now) ? now : [neighbour(now, -1), neighbour(now, 1)].find((each) => each !== now);
+  if (step === undefined || step === now) move(now, current);
+  else move(step);
+}
+
+function passes(step) {
+  if (filter.party) return events.positionsOf(step).some((at) => events.partyOf(at) === filter.party);
+  return !filter.past || events.positionsOf(step).some((at) => filter.past.has(at));
+}
+
+// Return the nearest step in a direction that passes the filter, or `now` if there is none.
+function neighbour(from, direction) {
+  for (let step = from + direction; step >= 0 && step <= last; step += direction) if (passes(step)) return step;
+  return now;
+}
+
+const causeOfCurrent = () => current !== undefined && events.causeOf(current);
+
+// List the part of the chain of causes that surrounds the current step.
+function showChain() {
+  $("causes").hidden = !filter.chain;
+  if (!filter.chain) return;
+  const reached = filter.chain.findLastIndex(({ from }) => events.stepOf(from) >= now);
+  const start = Math.max(0, reached - 2);
+  $("chain").replaceChildren(...filter.chain.slice(start, start + LISTED_CAUSES).map(({ from }) => {
+    const step = events.stepOf(from);
+    const link = Object.assign(make("a", "", `step ${step}`), { href: `#step=${step}` });
+    link.dataset.event = from;
+    const sentence = walk.landmarks[from]?.told ?? headline(step);
+    return make("li", step === now ? "changed" : "", link, " ", sentence);
+  }));
+}
+
+// Searching
+
+// Go to the next or previous step that passes the filter and whose sentences contain the text of the search field.
+function find(direction) {
+  const text = $("find").value.trim().toLowerCase();
+  const has = (step) => walk.steps[step].told.some((sentence) => sentence.toLowerCase().includes(text));
+  const found = text ? [...walk.steps.keys()].filter((step) => has(step) && passes(step)) : [];
+  if (direction < 0) found.reverse();
+  const step = found.find((each) => (each - now) * direction > 0) ?? found[0];
+  const number = found.filter((each) => each <= step).length;
+  $("found").textContent = found.length ? `${number} of ${found.length}` : text && "no match";
+  if (step === undefined) return;
+  move(step, events.positionsOf(step).find((at) => walk.landmarks[at]?.told.toLowerCase().includes(text)));
+}
+
+function listLandmarks() {
+  for (const label of ["violation", "faults", "decisions"]) {
+    const own = Object.entries(walk.landmarks).filter(([, { group }]) => group === label);
+    const options = own.slice(0, MAX_LISTED_LANDMARKS).map(([at, { step, told }]) => {
+      return new Option(`${told.slice(0, 70)} (step ${step})`, at);
+    });
+    if (options.length) $("landmarks").append(Object.assign(make("optgroup", "", ...options), { label }));
+  }
+  $("landmarks").hidden = $("landmarks").length === 1;
+}
+
+// Buttons and keys
+
+// The first move opens the panels. A move gives the diagram the whole window, unless it came from one of the controls,
+// which would then move away from the pointer.
+function move(step, position, fillsWindow = false) {
+  if (!$("walk").className) {
+    $("walk").className = "walking";
+    $("knowing").open = $("choosing").open = true;
+  }
+  if (isAlone && fillsWindow && view.frame.getBoundingClientRect().bottom > innerHeight) $("walk").scrollIntoView();
+  go(step, position);
+}
+
+const moveToEvent = (position, fillsWindow) => move(events.stepOf(position), position, fillsWindow);
+const showViolation = () => go(events.stepOf(walk.violation), walk.violation);
+
+// Go to the step that a fragment such as #step=3 names. The browser itself handles any other fragment.
+function followFragment() {
+  const named = STEP_FRAGMENT.exec(location.hash);
+  if (named) go(Number(named[1]));
+}
+
+const moves = {
+  Home: ["to-start", (byKey) => move(neighbour(-1, 1), undefined, byKey)],
+  ArrowLeft: ["back", (byKey) => move(neighbour(now, -1), undefined, byKey)],
+  ArrowRight: ["forward", (byKey) => move(neighbour(now, 1), undefined, byKey)],
+  End: ["to-end", (byKey) => move(neighbour(last + 1, -1), undefined, byKey)],
+  c: ["to-cause", (byKey) => causeOfCurrent() && moveToEvent(causeOfCurrent().from, byKey)],
+};
+for (const [id, act] of Object.values(moves)) $(id).onclick = () => act(false);
+document.addEventListener("keydown", (event) => {
+  const modified = event.altKey || event.ctrlKey || event.metaKey || event.shiftKey;
+  if (modified || !Object.hasOwn(moves, event.key) || event.target.matches("#play, #find, #number")) return;
+  event.preventDefault();
+  moves[event.key][1](true);
+});
+document.addEventListener("click", (event) => {
+  const { target } = event;
+  if (target.matches("a[data-event]")) {
+    event.preventDefault();
+    moveToEvent(Number(target.dataset.event));
+  } else if (target.matches(".spacetime .name")) {
+    setFilter(target.dataset.party === filter.party ? "" : target.dataset.party);
+  } else if (target.closest("#violation")) {
+    moveToEvent(walk.violation);
+  } else if (target.closest("svg.run [data-at]")) {
+    const { at, arrives } = shapeOf(target.closest("[data-at]"));
+    const drawn = [arrives, at].find((position) => events.partyOf(position));
+    if (drawn !== undefined) moveToEvent(drawn);
+  }
+});
+window.onhashchange = followFragment;
+$("to-violation").hidden = walk.violation === null;
+$("to-violation").onclick = showViolation;
+$("slider").max = $("number").max = $("last").textContent = last;
+$("slider").oninput = () => move($("slider").valueAsNumber);
+$("number").onchange = () => move(Math.trunc($("number").valueAsNumber) || 0);
+$("filter").append(...walk.parties.map((party) => new Option(`only ${party}`, party)));
+$("filter").onchange = () => setFilter($("filter").value);
+$("landmarks").onchange = () => $("landmarks").value && moveToEvent(Number($("landmarks").value));
+$("find").onkeydown = (event) => {
+  if (event.key === "Enter") find(event.shiftKey ? -1 : 1);
+};
+listLandmarks();
+
+// In an iframe only the diagram fits, so keep the panels collapsed until the user starts stepping.
+$("knowing").open = $("choosing").open = isAlone;
+$("controls").hidden = $("panels").hidden = false;
+if (STEP_FRAGMENT.test(location.hash)) followFragment();
+else if (walk.violation !== null && !location.hash) showViolation();
+else go(last, undefined, false);
