@@ -29,8 +29,6 @@ if TYPE_CHECKING:
 
 POLL_INTERVAL_S = 0.5
 """Seconds between polls while ``status --wait`` or ``resume --machines`` is waiting."""
-MAX_LABEL_CHARS = 48
-"""The length at which ``status`` cuts the label of a row, which can be an actor's name."""
 RayAddressOption = Annotated[
     str | None,
     typer.Option(envvar="RAY_ADDRESS", help="Address of the Ray cluster.", show_default="your cluster on this host"),
@@ -143,7 +141,7 @@ def _print_statuses(named: bool, console: Console, found: list[Status]) -> None:
                 *_status_rows(status),
             ]
             name = status.name if printable(status.name) == status.name else repr(status.name)
-            facts = [(printable(label)[:MAX_LABEL_CHARS], printable(text)) for label, text in facts]
+            facts = [(label, printable(text)) for label, text in facts]
             width = max(len(label) for label, _ in facts) + 2
             show_facts(console, name, (printable(status.kind), ""), facts, width=width)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from enum import StrEnum
 from typing import NamedTuple
@@ -34,16 +35,18 @@ class Diagnosis(NamedTuple):
 
 def diagnose(status: Status) -> Diagnosis:
     """Return the verdict on an actor, and its warnings."""
-    warnings = [*_hosting_warnings(status), *_work_warnings(status)]
+    hosting, work = [*_hosting_warnings(status)], [*_work_warnings(status)]
     if status.may_lose < 0:
         health = Health.NO_QUORUM
     elif status.leader is None and not status.joined:
         health = Health.NO_LEADER
     elif not status.whole:
         health = Health.DEGRADED
+        # A replica that has not started yet is absent from the status, so nothing else has explained this verdict.
+        hosting = hosting or [("replicas", f"too few, or on too few nodes: {len(status.replicas)} running")]
     else:
-        health = Health.WARNINGS if warnings else Health.HEALTHY
-    return Diagnosis(health, warnings)
+        health = Health.WARNINGS if hosting or work else Health.HEALTHY
+    return Diagnosis(health, hosting + work)
 
 
 def has_current_figures(status: Status) -> bool:
@@ -59,7 +62,7 @@ def has_current_figures(status: Status) -> bool:
 
 def replica_label(name: str) -> str:
     """Return the short name of the replica in the Ray actor with this name."""
-    return name.rpartition("/")[2]
+    return found[1] if (found := re.search(r"/(replica-\d+)$", name)) else "manager"
 
 
 def _hosting_warnings(status: Status) -> Iterator[tuple[str, str]]:
