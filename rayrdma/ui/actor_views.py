@@ -1,192 +1,201 @@
-"""Shows actors with their health, nodes and failovers: all of them in the overview, or one on its own page."""
+"""Shows actors with their health and figures: all of them in the overview, or one on its own page."""
 
 from __future__ import annotations
 
 import re
-import time
+from collections import Counter
 from collections.abc import Iterator
+from dataclasses import replace
+from typing import NamedTuple
 
-from rayrdma.actors.replicated.spec.status import NOT_PARTICIPATING, NodeStatus, Status
-from rayrdma.replication.inspection.display import format_duration
-from rayrdma.ui.layout import MAX_ROWS, document, format_time, notice, omitted, section
-from rayrdma.ui.markup import Html, Query, table, tag
+from rayrdma.actors.replicated.spec.diagnosis import Health, diagnose, has_current_figures
+from rayrdma.actors.replicated.spec.status import Status
+from rayrdma.replication.inspection.records import CallInfo
+from rayrdma.ui.call_views import matching_calls, search_section
+from rayrdma.ui.layout import MAX_ROWS, actor_link, document, notice, omitted, section, staleness
+from rayrdma.ui.markup import Html, Query, clipped, table, tag
+from rayrdma.ui.placement_views import failovers_section, nodes_section
 from rayrdma.ui.readings import Reading
 
-LISTED_MEMBERS = 10
-LISTED_FAILOVERS = 10
+LISTED_ACTORS, LISTED_MEMBERS = 20, 10
+NO_STATUS, STALE, UNCONFIRMED, LOADING, STOPPED = "no status", "stale", "unconfirmed", "loading", "stopped"
+STYLES = {
+    **dict.fromkeys((Health.NO_QUORUM, Health.NO_LEADER, NO_STATUS, STALE), ".bad"),
+    **dict.fromkeys((Health.DEGRADED, Health.WARNINGS), ".warning"),
+    **dict.fromkeys((UNCONFIRMED, LOADING, STOPPED), ""),
+    Health.HEALTHY: ".good",
+}
+"""The style of each verdict, in the order in which actors are listed."""
+UNKNOWN = tag("span.muted", "unknown")
 
 Statuses = Reading[list[Status]]
 """The status of one actor, or that of a pool followed by those of its actors."""
 
 
-def overview(query: Query, names: Reading[list[str]], readings: dict[str, Statuses]) -> str:
-    """Return the page of the whole cluster, given the readings of its stand-alone actors and pools by name."""
+class _Entry(NamedTuple):
+    """An actor or a pool, with its verdict: a key of `STYLES`."""
+
+    name: str
+    reading: Reading[Status]
+    verdict: str
+    warnings: list[tuple[str, str]]
+
+
+def overview(
+    query: Query,
+    names: Reading[dict[str, list[str]]],
+    readings: dict[str, Statuses],
+    calls: dict[str, Reading[list[CallInfo]]],
+) -> str:
+    """Return the page of the whole cluster.
+
+    Args:
+        readings: those of the stand-alone actors and pools, by name.
+        calls: the calls that the filter searches, by the name of their actor.
+    """
     if not readings:
         hint = "No replicated actor is running. Create one, or start stored ones with rayrdma resume."
         return document(query, section("Actors", notice(names), "" if names.value is None else tag("p.empty", hint)))
+    with_calls = {name for name, each in calls.items() if matching_calls(query, each.value or [])}
     shown = {
         name: reading
         for name, reading in readings.items()
-        if query.matches(name) or any(query.matches(each.name, each.kind) for each in reading.value or ())
+        if name in with_calls or query.matches(name) or any(_matches(query, each) for each in reading.value or ())
     }
-    problems = (tag("p.problem", f"{name}: {each.problem}") for name, each in readings.items() if each.problem)
-    headings = "Name", "Class", "Health", "Waiting", "Uncollected errors", "State"
-    rows = [_actor_row(query, name, reading) for name, reading in shown.items()]
+    entries = _worst_first([_entry(name, reading) for name, reading in shown.items()])
+    limit = MAX_ROWS if query.more else LISTED_ACTORS
+    listed, rest = entries[:limit], omitted(query, len(entries) - limit)
+    if entries:
+        actors = section("Actors", _tally(entries), _table(query, listed, "Waiting"), rest)
+    else:
+        actors = section("Actors", tag("p.empty", "No actor, and no waiting or failed call, matches the filter."))
     return document(
         query,
-        tag("div", notice(names), *problems),
-        section("Actors", table(headings, rows) if rows else tag("p.empty", "No actor matches the filter.")),
+        notice(names) if names.problem else "",
+        actors,
+        search_section(query, calls),
         _members(query, [*shown.values()]),
-        _placement(query, [*shown.values()]),
+        _placement(query, entries, limit),
     )
 
 
 def actor_page(query: Query, reading: Statuses, calls: str = "") -> str:
     """Return the page of one actor or pool, around the section with its calls."""
     if not reading.value:
-        return document(query, tag("h1", query.actor), notice(reading))
+        return document(query, tag("h1", tag("bdi", query.actor)), notice(reading))
     status = reading.value[0]
-    messages = status.messages
-    summary = {
-        "class": status.kind,
-        "pool": status.pool and _link(query, status.pool),
-        "code": status.version,
-        "state": f"{status.size:,} bytes",
-        "log": f"{status.applied:,} slots over {status.transport}",
-        "joined pids": ", ".join(map(str, status.joined)),
-        "storage": status.storage or "none",
-        "messages": f"{messages.due:,} in flight, {messages.timers:,} scheduled, {messages.failed:,} failed",
-    }
+    entry = _entry(status.name, reading)
+    summary = (tag("span", tag("span.muted", f"{key} "), text) for key, text in _summary(query, status) if text)
+    warnings = (part for label, text in entry.warnings for part in (tag("dt", label), tag("dd", text)))
     return document(
         query,
-        tag("h1", status.name, _health(reading)),
-        tag("p.summary", *(tag("span", tag("span.muted", f"{key} "), text) for key, text in summary.items() if text)),
-        tag("div", notice(reading), *(tag("p.problem", line) for line in _problems(status))),
+        tag("h1", tag("bdi", status.name), _badge(entry.verdict)),
+        tag("p.summary" if reading.age_s is None else "p.summary.stale", *summary),
+        notice(reading),
+        tag("dl.problem.warning" if status.whole else "dl.problem", *warnings, id="warnings"),
         calls or _members(query, [reading]),
-        _placement(query, [reading]),
+        _placement(query, [entry], 1),
     )
 
 
-def _link(query: Query, name: str) -> Html:
-    return Query(query.token, name).link(name)
+def _summary(query: Query, status: Status) -> Iterator[tuple[str, str]]:
+    is_known, messages = has_current_figures(status), status.messages
+    yield "class", status.kind
+    yield "pool", status.pool and Query(query.token, status.pool).link(status.pool)
+    yield "code", status.version
+    yield "state", f"{status.size:,} bytes" if is_known else "unknown"
+    yield "log", f"{status.applied:,} slots over {status.transport}" if is_known else "unknown"
+    yield "joined pids", ", ".join(map(str, status.joined))
+    yield "storage", status.storage or "none"
+    counts = f"{messages.due:,} in flight, {messages.timers:,} scheduled, {messages.failed:,} failed"
+    yield "messages", counts if is_known else "unknown"
 
 
-def _health(reading: Statuses) -> Html:
-    if reading.problem:
-        return tag("span.badge.bad", "stale" if reading.value else "no status")
-    if not reading.value:
-        return tag("span.badge", "loading" if reading.value is None else "stopped")
-    status = reading.value[0]
-    if status.whole:
-        return tag("span.badge.good", "healthy")
-    if status.may_lose < 0:
-        return tag("span.badge.bad", "no quorum")
-    if status.leader is None and not status.joined:
-        return tag("span.badge.bad", "no leader responds")
-    return tag("span.badge.warning", "degraded")
+def _entry(name: str, statuses: Statuses) -> _Entry:
+    """Return the entry for the first of these statuses."""
+    if not statuses.value:
+        verdict = NO_STATUS if statuses.problem else LOADING if statuses.value is None else STOPPED
+        return _Entry(name, Reading(None, statuses.problem), verdict, [])
+    status = statuses.value[0]
+    health, warnings = diagnose(status)
+    verdict: str = health
+    if statuses.problem:
+        verdict = STALE
+    elif statuses.age_s is not None and status.whole:  # the read may be late because the leader has just failed
+        verdict = UNCONFIRMED
+    return _Entry(name, Reading(status, statuses.problem, statuses.age_s), verdict, warnings)
 
 
-def _problems(status: Status) -> Iterator[str]:
-    if status.lacks:
-        yield f"needs {status.lacks}"
-    yield from (f"{name}: {each.trouble}" for name, each in status.replicas.items() if each and each.trouble)
-    yield from (f"{each.job} is failing (pid {each.pid}): {each.cause}" for each in status.failures)
-    yield from (f"messages for {name} wait: {error}" for name, _, error in status.messages.receivers if error)
-    yield from status.messages.failures
+def _matches(query: Query, status: Status) -> bool:
+    return query.matches(status.name, status.kind, status.pool, *status.tasks.calls, *status.tasks.background)
 
 
-def _actor_row(query: Query, name: str, reading: Statuses) -> list[str]:
-    if not reading.value:
-        return [_link(query, name), "", _health(reading), "", "", ""]
-    status = reading.value[0]
-    kind = f"pool of {sum(status.objects.kinds.values()):,}" if status.objects else status.kind
-    waiting = sum(status.tasks.calls.values()) + sum(status.tasks.background.values())
-    return [_link(query, name), kind, _health(reading), f"{waiting:,}", _failed(status), f"{status.size:,} bytes"]
-
-
-def _failed(status: Status) -> str:
-    count = status.tasks.failed + status.messages.failed
-    return tag("span.badge.bad", f"{count:,}") if count else "0"
-
-
-def _members(query: Query, readings: list[Statuses]) -> str:
-    """Return the table of pooled actors, those with failed messages first."""
-    members = [
-        (member, reading)
-        for reading in readings
-        for member in (reading.value or [])[1:]
-        if query.matches(member.name, member.kind, member.pool)
-    ]
-    if not members:
-        return ""
-    members.sort(key=lambda each: (-each[0].messages.failed, _natural_order(each[0].name)))
-    limit = MAX_ROWS if query.more else LISTED_MEMBERS
-    rows = (
-        (_link(query, each.name), each.kind, _health(reading), each.pool, _failed(each), f"{each.size:,} bytes")
-        for each, reading in members[:limit]
-    )
-    headings = "Name", "Class", "Health", "Pool", "Uncollected errors", "State"
-    return section("Pooled actors", table(headings, rows), omitted(query, len(members) - limit))
+def _worst_first(entries: list[_Entry]) -> list[_Entry]:
+    ranks = {verdict: rank for rank, verdict in enumerate(STYLES)}
+    return sorted(entries, key=lambda entry: (ranks[entry.verdict], _natural_order(entry.name)))
 
 
 def _natural_order(name: str) -> str:
     """Return a sort key that puts ``job-2`` before ``job-10``."""
-    return re.sub(r"\d+", lambda number: number[0].zfill(20), name)
+    return re.sub(r"\d+", lambda number: number[0].zfill(20), name.casefold())
 
 
-def _placement(query: Query, readings: list[Statuses]) -> str:
-    statuses = [reading.value[0] for reading in readings if reading.value]
+def _badge(verdict: str, prefix: str = "") -> Html:
+    return tag(f"span.badge{STYLES[verdict]}", f"{prefix}{verdict}")
+
+
+def _tally(entries: list[_Entry]) -> Html:
+    """Return the number of actors with each verdict, which also covers those that are not listed."""
+    counts = Counter(entry.verdict for entry in entries) if len(entries) > 1 else {}
+    return tag("p", *(_badge(verdict, f"{count:,} ") for verdict, count in counts.items()), id="tally")
+
+
+def _table(query: Query, entries: list[_Entry], fifth_heading: str) -> Html:
+    headings = "Name", "Class", "Health", "Details", fifth_heading, "Uncollected errors", "State"
+    return table(headings, (_row(query, entry) for entry in entries))
+
+
+def _row(query: Query, entry: _Entry) -> list[str]:
+    status = entry.reading.value
+    lines = [staleness(entry.reading) if status or entry.reading.problem else ""]
+    lines += (f"{label}: {text}" for label, text in entry.warnings)
+    details = clipped("\n".join(filter(None, lines)))
+    if status is None:
+        return [actor_link(query, entry.name), "", _badge(entry.verdict), details, UNKNOWN, UNKNOWN, UNKNOWN]
+    kind, figures = status.kind, [UNKNOWN] * 3
+    if has_current_figures(status):
+        kind = f"pool of {sum(status.objects.kinds.values()):,}" if status.objects else kind
+        figures = [tag("span" if entry.reading.age_s is None else "span.stale", each) for each in _figures(status)]
+    if status.pool:  # a pooled actor has no coroutines, so nothing waits
+        figures[0] = actor_link(query, status.pool)
+    return [actor_link(query, entry.name), clipped(kind), _badge(entry.verdict), details, *figures]
+
+
+def _figures(status: Status) -> tuple[str, str, str]:
+    waiting = sum(status.tasks.calls.values()) + sum(status.tasks.background.values())
+    failed = status.tasks.failed + status.messages.failed
+    return f"{waiting:,}", tag("span.badge.bad", f"{failed:,}") if failed else "0", f"{status.size:,} bytes"
+
+
+def _members(query: Query, readings: list[Statuses]) -> str:
+    """Return the table of pooled actors."""
+    members = [
+        _entry(member.name, replace(reading, value=[member]))
+        for reading in readings
+        for member in (reading.value or [])[1:]
+        if _matches(query, member)
+    ]
+    if not members:
+        return ""
+    limit = MAX_ROWS if query.more else LISTED_MEMBERS
+    listed = _worst_first(members)[:limit]
+    return section("Pooled actors", _table(query, listed, "Pool"), omitted(query, len(members) - limit))
+
+
+def _placement(query: Query, entries: list[_Entry], limit: int) -> str:
+    """Return the nodes of the first ``limit`` actors, and the failovers of all."""
+    statuses = [entry.reading.value for entry in entries if entry.reading.value]
     if not statuses:
         return ""
-    stale = {reading.value[0].name for reading in readings if reading.value and reading.problem}
-    return tag("div.columns", section("Nodes", *_nodes(query, statuses, stale)), _failovers(query, statuses))
-
-
-def _nodes(query: Query, statuses: list[Status], stale: set[str]) -> Iterator[str]:
-    """Yield a heading for each node, and the log copies and replicas that each actor has there."""
-    rows: dict[tuple[str, str], list[Html]] = {}
-    for status in statuses:
-        parts = {
-            (node.address or "Lost node", node.id): [_copies(node), *(_replica(status, name) for name in node.replicas)]
-            for node in status.nodes
-        }
-        if unplaced := sorted(status.replicas.keys() - {name for node in status.nodes for name in node.replicas}):
-            parts["Unknown node", ""] = [_replica(status, name) for name in unplaced]
-        for key, badges in parts.items():
-            cells = tag("td", _link(query, status.pool or status.name)), tag("td", *badges)
-            rows.setdefault(key, []).append(tag("tr.stale" if status.name in stale else "tr", *cells))
-    for (address, node_id), listed in sorted(rows.items()):
-        yield tag("h3", address, tag("span.muted", node_id[:8]))
-        yield tag("table", *listed)
-
-
-def _copies(node: NodeStatus) -> Html:
-    text = f"{node.memories} log {'copy' if node.memories == 1 else 'copies'}"
-    return tag("span.badge", text) if node.reachable else tag("span.badge.bad", f"{text}, unreachable")
-
-
-def _replica(status: Status, name: str) -> Html:
-    replica = status.replicas[name]
-    if replica is None:
-        return tag("span.badge.bad", "replica not responding", title=name)
-    if replica.process == NOT_PARTICIPATING:
-        return tag("span.badge.warning", "replica not participating", title=name)
-    process = f"process {replica.process}, pid {replica.pid}"
-    if replica.leads:
-        return tag("span.badge.good", f"leader: {process}", title=name)
-    lag = status.applied - replica.applied
-    return tag("span.badge", f"follower: {process}", f", {lag:,} behind" if lag else "", title=name)
-
-
-def _failovers(query: Query, statuses: list[Status]) -> Html:
-    changes = [(at, status.pool or status.name, process) for status in statuses for at, process in status.leaders]
-    rows = [
-        (
-            tag("span", f"{format_duration(time.time() - at)} ago", title=format_time(at)),
-            _link(query, name),
-            f"process {process}",
-        )
-        for at, name, process in sorted(changes, reverse=True)[:LISTED_FAILOVERS]
-    ]
-    none = tag("p.muted", "No running replica has seen one.")
-    return section("Recent failovers", table(("When", "Actor", "New leader"), rows) if rows else none)
+    nodes = nodes_section(query, [entry.reading for entry in entries[:limit]], omitted(query, len(entries) - limit))
+    return tag("div.columns", nodes, failovers_section(query, statuses))

@@ -26,6 +26,8 @@ input {
 }
 main { overflow-wrap: anywhere; }
 a { color: var(--link); text-decoration: none; }
+/* A name keeps its own direction, and does not reorder the text around it. */
+a { unicode-bidi: plaintext; }
 a:hover { text-decoration: underline; }
 h1, h2, h3, .summary { display: flex; flex-wrap: wrap; gap: 0 8px; align-items: center; }
 h1 { margin: 4px 0 0; font-size: 20px; }
@@ -47,6 +49,13 @@ dt, .muted { color: var(--muted); font-weight: 400; }
 dd { margin: 0; }
 pre, .frame dl { font: 12px/1.5 ui-monospace, "DejaVu Sans Mono", monospace; white-space: pre-wrap; }
 pre { margin: 4px 0; padding: 6px 10px; background: var(--page); border-radius: 6px; }
+.clipped { display: -webkit-box; -webkit-box-orient: vertical; -webkit-line-clamp: 2; overflow: hidden; }
+h2 .clipped { flex: 1; }
+h1 bdi, #warnings { max-height: 120px; overflow: auto; }
+#actors .clipped, #pooled-actors .clipped { white-space: pre-line; }
+#warnings { margin: 6px 0 0; }
+#warnings dt { color: inherit; }
+#tally .badge { margin-right: 4px; }
 .summary { column-gap: 20px; }
 .empty { padding: 40px 0; color: var(--muted); text-align: center; }
 .frame { margin-top: 8px; padding-left: 10px; border-left: 2px solid var(--line); }
@@ -54,32 +63,47 @@ pre { margin: 4px 0; padding: 6px 10px; background: var(--page); border-radius: 
 .badge { display: inline-block; padding: 0 8px; border-radius: 10px; font-size: 12px; font-weight: 400; }
 .problem { padding: 6px 12px; border-radius: 6px; }
 .good, .finished { color: var(--good); }
-.warning, .cancelling { color: var(--warning); }
 .bad, .failed, .problem { color: var(--bad); }
+.warning, .cancelling { color: var(--warning); }
 .waiting { color: var(--link); }
 .open { background: color-mix(in srgb, var(--link) 10%, var(--box)); }
-.calls { table-layout: fixed; }
-.calls td { overflow: hidden; text-overflow: ellipsis; white-space: nowrap; }
 .calls td:first-child, #nodes td:first-child { width: 28%; }
 .calls td:last-child { width: 90px; text-align: right; }
-:is(#actors, #pooled-actors) th { width: 15%; }
-:is(#actors, #pooled-actors) th:first-child { width: 24%; }
+#actors table, #pooled-actors table, #calls table, #recent-failovers table { table-layout: fixed; }
+:is(#actors, #pooled-actors) th:is(:nth-child(1), :nth-child(2)) { width: 14%; }
+:is(#actors, #pooled-actors) th:nth-child(3) { width: 13%; }
+:is(#actors, #pooled-actors) th:nth-child(n + 5) { width: 11%; }
 :is(#actors, #pooled-actors) tr > :nth-child(n + 5) { text-align: right; }
 #nodes .badge { margin: 2px 4px 2px 0; }
 #offline { position: sticky; top: 0; z-index: 1; margin: 0; border-radius: 0; }
 #offline:not([hidden]) + main, .stale { opacity: .55; filter: grayscale(1); }
-.columns { display: grid; gap: 0 12px; align-items: start; }
+.columns { display: grid; grid-template-columns: minmax(0, 1fr); gap: 0 12px; align-items: start; }
 #call { order: -1; }
 @media (min-width: 860px) {
-  .columns { grid-template-columns: 4fr 3fr; }
+  .columns { grid-template-columns: minmax(0, 4fr) minmax(0, 3fr); }
   #call { order: 0; position: sticky; top: 12px; max-height: calc(100vh - 24px); }
 }
 """
 
 SCRIPT = """
-const REFRESH_MS = 2000, TIMEOUT_MS = 8000;
+const REFRESH_MS = 2000, STALE_MS = 6000, TIMEOUT_MS = 8000;
 const filter = document.getElementById("find"), offline = document.getElementById("offline");
-let timer, latestRequest, updated = new Date();
+let timer, staleTimer, latestRequest, updated;
+
+function markStale(problem) {
+  clearTimeout(staleTimer);
+  offline.hidden = false;
+  offline.textContent = `Stale since ${updated.toLocaleTimeString()}: ${problem}`;
+}
+
+// The page turns grey by itself, so that neither a hanging server nor a tab that was hidden leaves it green.
+function markFresh() {
+  updated = new Date();
+  offline.hidden = true;
+  offline.textContent = "";
+  clearTimeout(staleTimer);
+  staleTimer = setTimeout(markStale, STALE_MS, "waiting for rayrdma ui");
+}
 
 // Replace only what has changed, so that the selection, the focus and the scroll position survive a refresh.
 function patch(old, fresh) {
@@ -106,10 +130,8 @@ async function refresh() {
   if (request !== latestRequest) return;
   if (page) {
     patch(document.querySelector("main"), page.querySelector("main"));
-    updated = new Date();
-  }
-  offline.hidden = Boolean(page);
-  offline.textContent = page ? "" : `Stale since ${updated.toLocaleTimeString()}: ${problem}`;
+    markFresh();
+  } else markStale(problem);
   clearTimeout(timer);
   // A hidden tab puts no load on the actors.
   if (!document.hidden) timer = setTimeout(refresh, REFRESH_MS);
@@ -138,5 +160,6 @@ filter.addEventListener("input", () => {
 });
 addEventListener("popstate", showLocation);
 document.addEventListener("visibilitychange", () => document.hidden || refresh());
+markFresh();
 timer = setTimeout(refresh, REFRESH_MS);
 """

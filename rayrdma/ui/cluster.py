@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
-from rayrdma.actors.replicated.api.cluster_status import collect_statuses, one_line_errors
+from rayrdma.actors.replicated.api.cluster_status import collect_statuses, one_line_errors, statuses_of
+from rayrdma.actors.replicated.api.handle import Handle
 from rayrdma.actors.replicated.api.inspection import CallInfo, describe_call, list_calls
-from rayrdma.actors.replicated.directory.namespaces import running_actor_names
+from rayrdma.actors.replicated.caller.refs.actor_ref import find_running_actor
+from rayrdma.actors.replicated.directory.namespaces import running_actors
 from rayrdma.actors.replicated.persistence.pool_replay import POOL_NAME_PREFIX
+from rayrdma.actors.replicated.spec.status import Status
 from rayrdma.ui.actor_views import actor_page, overview
 from rayrdma.ui.call_views import calls_section
 from rayrdma.ui.markup import Query
 from rayrdma.ui.readings import Reading, Readings
 
-_read_names = one_line_errors()(running_actor_names)
+WAIT_PER_ACTOR_S, MAX_EXTRA_WAIT_S = 0.02, 2.0
+"""How much longer the overview waits for each actor, and in all. Their reads share this process's interpreter lock."""
+
+_read_names = one_line_errors()(running_actors)
+_read_listed = one_line_errors()(statuses_of)
 _read_statuses = one_line_errors()(collect_statuses)
 _read_calls = one_line_errors()(list_calls)
 
@@ -19,6 +26,15 @@ _read_calls = one_line_errors()(list_calls)
 @one_line_errors()
 def _read_call(actor: str, call_id: str, variables: bool) -> CallInfo:
     return describe_call(actor, call_id, variables=variables)
+
+
+@one_line_errors()
+def _read_workflows(actor: str, listed: list[str]) -> list[CallInfo]:
+    return list_calls(Handle(find_running_actor(actor, listed)), retained=0)
+
+
+def _has_workflows(status: Status) -> bool:
+    return bool(status.tasks.calls or status.tasks.background or status.tasks.failed)
 
 
 class ClusterPage:
@@ -33,9 +49,18 @@ class ClusterPage:
 
     def _overview(self, query: Query) -> str:
         names = self.readings.start(_read_names).latest()
+        running = names.value or {}
         # One read for each actor or pool, so that a silent one does not hide the others.
-        reads = {name: self.readings.start(_read_statuses, name) for name in names.value or ()}
-        return overview(query, names, {name: read.latest() for name, read in reads.items()})
+        reads = {name: self.readings.start(_read_listed, name, listed=listed) for name, listed in running.items()}
+        extra_wait_s = min(MAX_EXTRA_WAIT_S, WAIT_PER_ACTOR_S * len(reads))
+        statuses = {name: read.latest(extra_wait_s) for name, read in reads.items()}
+        # A status has neither the ids nor the names of workflows, so a filter needs their lists too.
+        searches = {
+            name: self.readings.start(_read_workflows, name, listed=running[name])
+            for name, reading in statuses.items()
+            if query.find.strip() and reading.value and _has_workflows(reading.value[0])
+        }
+        return overview(query, names, statuses, {name: read.latest() for name, read in searches.items()})
 
     def _actor(self, query: Query) -> str:
         statuses = self.readings.start(_read_statuses, query.actor).latest()

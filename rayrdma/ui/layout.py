@@ -5,8 +5,10 @@ from __future__ import annotations
 import time
 from typing import Any
 
+from rayrdma.actors.replicated.spec.names import MAX_ACTOR_NAME_CHARS
+from rayrdma.replication.inspection.display import format_duration
 from rayrdma.ui.assets import SCRIPT, STYLE
-from rayrdma.ui.markup import Html, Query, tag
+from rayrdma.ui.markup import Html, Query, clipped, tag
 from rayrdma.ui.readings import Reading
 
 MAX_ROWS = 500
@@ -21,14 +23,17 @@ def document(query: Query, *sections: str) -> str:
         tag("title", "rayrdma"),
         tag("style", Html(STYLE)),
     )
+    hint, max_chars = "Filter actors or calls", str(MAX_ACTOR_NAME_CHARS)
     header = tag(
         "header",
         Query(query.token).link("rayrdma"),
         tag("span.muted", "read-only"),
-        tag("input", id="find", type="search", placeholder="Filter actors or calls", value=query.find),
+        tag("input", id="find", type="search", dir="auto", maxlength=max_chars, placeholder=hint, value=query.find),
     )
     offline = tag("p.problem", id="offline", role="alert", hidden="")
-    body = tag("body", header, offline, tag("main", *sections), tag("script", Html(SCRIPT)))
+    # The script matches elements by position, so a part that comes and goes must not shift the others.
+    main = tag("main", *(tag("div", each) for each in sections))
+    body = tag("body", header, offline, main, tag("script", Html(SCRIPT)))
     return f"<!doctype html>{tag('html', head, body, lang='en')}"
 
 
@@ -37,11 +42,21 @@ def section(title: str, *children: str) -> Html:
     return tag("section", tag("h2", title), *children, id=title.lower().replace(" ", "-"))
 
 
+def actor_link(query: Query, name: str) -> Html:
+    """Return a link to the page of an actor or a pool."""
+    return clipped(name, Query(query.token, name).link(name))
+
+
+def staleness(reading: Reading[Any]) -> str:
+    """Return why a reading is stale or missing, and its age. Empty for a current one."""
+    if reading.age_s is None:
+        return reading.problem or ("Loading…" if reading.value is None else "")
+    return f"{reading.problem or 'waiting for a response'}; showing data from {format_duration(reading.age_s)} ago"
+
+
 def notice(reading: Reading[Any]) -> Html:
-    """Return the line that says why a reading is stale or missing. It is empty for a current one."""
-    if reading.problem:
-        return tag("p.problem", reading.problem)
-    return tag("p.muted", "Loading…" if reading.value is None else "")
+    """Return `staleness` as a line of its own."""
+    return tag("p.problem" if reading.problem else "p.muted", staleness(reading))
 
 
 def omitted(query: Query, count: int) -> str:

@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 import html
+import unicodedata
 from collections.abc import Iterable
 from typing import NamedTuple
 from urllib.parse import urlencode
+
+from rayrdma.replication.inspection.display import JOINERS_AND_MARKS, printable
+
+_WITHOUT_JOINERS = dict.fromkeys(map(ord, JOINERS_AND_MARKS))
 
 
 class Html(str):
@@ -40,7 +45,12 @@ class Query(NamedTuple):
 
     def matches(self, *texts: str) -> bool:
         """Return whether an entry with these texts passes the filter."""
-        return self.find.strip().casefold() in " ".join(texts).casefold()
+        return not self.find or _searchable(self.find).strip() in _searchable(" ".join(texts))
+
+
+def _searchable(text: str) -> str:
+    """Remove the differences that a reader cannot see or easily type: case, composition, width and joiners."""
+    return unicodedata.normalize("NFKC", text).casefold().translate(_WITHOUT_JOINERS)
 
 
 def tag(selector: str, *children: str, **attributes: str) -> Html:
@@ -51,6 +61,11 @@ def tag(selector: str, *children: str, **attributes: str) -> Html:
     listed = "".join(f' {key}="{_escape(value)}"' for key, value in attributes.items())
     content = "".join(child if isinstance(child, Html) else _escape(child) for child in children)
     return Html(f"<{name}{listed}>" if name in ("input", "meta") else f"<{name}{listed}>{content}</{name}>")
+
+
+def clipped(text: str, shown: str = "") -> Html:
+    """Return a user's text, or ``shown`` in its place, in at most two lines. Its tooltip has all of the text."""
+    return tag("div.clipped", shown or tag("bdi", text), title=text)
 
 
 def table(headings: Iterable[str], rows: Iterable[Iterable[str]]) -> Html:
@@ -65,6 +80,4 @@ def facts(values: dict[str, str]) -> Html:
 
 
 def _escape(text: str) -> str:
-    if not text.isprintable():  # control characters would be invisible, and UTF-8 has no lone surrogates
-        text = "".join(each if each.isprintable() or each in "\n\t" else repr(each)[1:-1] for each in text)
-    return html.escape(text)
+    return html.escape(printable(text, keep="\n\t"))

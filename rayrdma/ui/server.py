@@ -13,6 +13,7 @@ from collections.abc import Callable
 
 from aiohttp import web
 
+from rayrdma.actors.replicated.spec.names import MAX_ACTOR_NAME_CHARS
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.ui.assets import SCRIPT, STYLE
 from rayrdma.ui.markup import Query
@@ -20,6 +21,8 @@ from rayrdma.ui.markup import Query
 LOOPBACK = "127.0.0.1"
 LOCAL_HOST = re.compile(r"(127\.0\.0\.1|localhost|\[::1\])(:\d+)?", re.IGNORECASE)
 """Any other name could be a web site's own, rebound to loopback. The port is free, because a tunnel may change it."""
+MAX_URL_BYTES = 4 * 12 * MAX_ACTOR_NAME_CHARS
+"""Enough for the longest name as the actor, the call and the filter. A URL takes up to 12 bytes for a character."""
 
 
 def _hash_source(text: str) -> str:
@@ -58,7 +61,7 @@ def create_app(token: str, render: Callable[[Query], str]) -> web.Application:
             raise web.HTTPForbidden(text="wrong token; open the URL that rayrdma ui has printed\n", headers=HEADERS)
         return web.Response(text=await asyncio.to_thread(render, query), content_type="text/html", headers=HEADERS)
 
-    app = web.Application()
+    app = web.Application(handler_args={"max_line_size": MAX_URL_BYTES})
     app.router.add_get("/", respond)
     return app
 

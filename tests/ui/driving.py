@@ -1,10 +1,16 @@
 """Runs ``rayrdma ui``, and uses its page while that refreshes itself."""
 
+import asyncio
 import json
 import subprocess
 import sys
+import threading
 import time
 from contextlib import contextmanager
+
+from aiohttp import web
+
+from rayrdma.ui.server import create_app, listen
 
 TIMEOUT_S = 90
 
@@ -20,6 +26,25 @@ def running_ui():
             yield process, url
         finally:
             process.kill()
+
+
+@contextmanager
+def serving(render):
+    """Yield the URL of a server in this process."""
+    loop, runner = asyncio.new_event_loop(), web.AppRunner(create_app("token", render))
+    with listen(0) as listener:
+        loop.run_until_complete(runner.setup())
+        loop.run_until_complete(web.SockSite(runner, listener).start())
+        thread = threading.Thread(target=loop.run_forever)
+        thread.start()
+        try:
+            yield f"http://127.0.0.1:{listener.getsockname()[1]}/?token=token"
+        finally:
+            loop.call_soon_threadsafe(loop.stop)
+            thread.join()
+            loop.run_until_complete(runner.cleanup())
+            loop.run_until_complete(loop.shutdown_default_executor())
+            loop.close()
 
 
 def text_of(tab, selector):

@@ -8,6 +8,7 @@ from contextlib import ExitStack
 import pytest
 
 import rayrdma
+from tests.actors.leftovers import wait_for
 from tests.laboratory.results.browser import browsing
 from tests.ui.driving import TIMEOUT_S, follow, running_ui, see, text_of, wait_until
 
@@ -16,8 +17,11 @@ pytestmark = [pytest.mark.browser, pytest.mark.live, pytest.mark.slow]
 ORDER = "<img src=x onerror=alert(1)> &amp; [bold]#1"
 
 
+LONG_NAME = "café " + "注文" * 500
+
+
 @pytest.fixture
-def shop(on_ray):
+def shop(on_ray, request):
     @rayrdma.replicated(replicas=3)
     class Shop:
         def __init__(self):
@@ -32,7 +36,7 @@ def shop(on_ray):
         async def approve(self):
             self.approved.set()
 
-    actor = Shop.options(name="shop").remote()
+    actor = Shop.options(name=getattr(request, "param", "shop")).remote()
     yield actor
     actor.stop()
 
@@ -79,3 +83,25 @@ def test_the_page_follows_an_actor_through_a_kill_and_a_freeze(shop, tmp_path):
         assert server.communicate(timeout=TIMEOUT_S) == ("", "")
         assert server.returncode == 0
         see(tab, "#offline", "Stale since")
+
+
+@pytest.mark.parametrize("shop", [LONG_NAME], ids=["long name"], indirect=True)
+def test_a_workflow_is_found_and_still_counts_after_the_death_of_all_replicas(shop, tmp_path):
+    shop.order.options(call_id="order-17").remote("card")
+    with running_ui() as (_, url), browsing(tmp_path) as tab:
+        tab.call("Page.navigate", url=f"{url}&find=order-17")
+        see(tab, "#calls", "order-17")
+        see(tab, "#actors", "healthy")
+        for replica in wait_for(lambda: (status := shop.status()).whole and status).replicas.values():
+            os.kill(replica.pid, signal.SIGKILL)
+            killed = f"pid {replica.pid}"
+        tab.call("Page.navigate", url=url)
+
+        def has_recovered():
+            assert text_of(tab, "#actors td:nth-child(5)") in ("", "1", "unknown")
+            return "healthy" in text_of(tab, "#actors") and killed not in text_of(tab, "#nodes")
+
+        wait_until(tab, has_recovered)
+        follow(tab, LONG_NAME)
+        follow(tab, "order-17")
+        see(tab, "#call", "await self.approved.wait()")

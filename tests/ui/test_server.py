@@ -6,6 +6,7 @@ import sys
 import pytest
 from aiohttp import test_utils
 
+from rayrdma.actors.replicated.spec.names import MAX_ACTOR_NAME_CHARS
 from rayrdma.cli import main
 from rayrdma.ui.server import create_app, listen
 
@@ -39,6 +40,12 @@ def test_a_request_without_the_token_is_refused(path):
 def test_a_foreign_host_is_refused(host):
     response, rendered = request("/?token=right", host)
     assert (response.status, rendered) == (403, [])
+
+
+def test_the_longest_name_fits_into_a_request():
+    name = "\U0002000b" * MAX_ACTOR_NAME_CHARS
+    response, (query,) = request(f"/?token=right&actor={name}&call={name}&find={name}")
+    assert (response.status, query.actor) == (200, name)
 
 
 def test_nothing_can_be_posted():

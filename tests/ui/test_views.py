@@ -10,10 +10,11 @@ from rayrdma.replication.inspection.records import CallFrame, CallInfo
 from rayrdma.ui import readings
 from rayrdma.ui.actor_views import actor_page, overview
 from rayrdma.ui.call_views import calls_section
+from rayrdma.ui.layout import staleness
 from rayrdma.ui.markup import Query
 from rayrdma.ui.readings import Reading, Readings
 
-HOSTILE = '"><img src=x>\x1b[2J[bold]\ud800'
+HOSTILE = '"><img src=x>\x1b[2J[bold]\ud800\u202e'
 QUERY = Query("token")
 
 
@@ -30,9 +31,10 @@ def test_users_text_stays_text():
     call = CallInfo(HOSTILE, "waiting", HOSTILE, stack=[frame], **texts)
     statuses = Reading([status_of(HOSTILE)] * 2, HOSTILE)
     calls = calls_section(query, Reading([call]), Reading(call))
-    for page in overview(query, Reading([HOSTILE]), {HOSTILE: statuses}), actor_page(query, statuses, calls):
+    everything = overview(query, Reading({HOSTILE: []}), {HOSTILE: statuses}, {HOSTILE: Reading([call], "", 1.0)})
+    for page in everything, actor_page(query, statuses, calls):
         assert rb"&quot;&gt;&lt;img src=x&gt;\x1b[2J[bold]\ud800" in page.encode()
-        assert not re.search("<img|\x1b", page)
+        assert not re.search("<img|\x1b|\u202e", page)
 
 
 def test_the_stuck_call_comes_first_among_thousands_and_the_filter_finds_any():
@@ -61,14 +63,14 @@ def test_a_silent_replica_is_on_no_node():
 
 
 def test_a_silent_read_is_marked_stale_is_not_repeated_and_recovers(monkeypatch):
-    for constant in "WAIT_S", "REUSE_S", "STALE_S":
+    for constant in "WAIT_S", "REUSE_S", "SILENT_S":
         monkeypatch.setattr(readings, constant, 0)
     responses = threading.Semaphore(1)
     recent = Readings()
     recent.start(responses.acquire).done.wait()
     silent = recent.start(responses.acquire)
     assert silent.latest().value is True
-    assert re.fullmatch("no response for .*; showing data from .* ago", silent.latest().problem)
+    assert re.fullmatch("no response for .*; showing data from .* ago", staleness(silent.latest()))
     assert recent.start(responses.acquire) is silent
     assert not recent.wait_until_idle()
     responses.release()

@@ -9,7 +9,7 @@ import ray
 
 from rayrdma.actors.ray_support.nodes import actor_names
 from rayrdma.actors.replicated.caller.refs.actor_ref import find_running_actor
-from rayrdma.actors.replicated.directory.namespaces import running_actor_names
+from rayrdma.actors.replicated.directory.namespaces import running_actors
 from rayrdma.actors.replicated.directory.pool_registry import describe_running_actors, find_member
 from rayrdma.actors.replicated.node.errors import ActorStopped
 from rayrdma.actors.replicated.persistence.pool_replay import POOL_NAME_PREFIX
@@ -36,7 +36,7 @@ def collect_statuses(name: str | None) -> list[Status]:
     Raises:
         UsageError: no actor has this name.
     """
-    running = running_actor_names()
+    running = running_actors()
     # A pool's name in storage lacks the suffix that its name in the cluster has. Accept both.
     if name is not None and name.startswith(POOL_NAME_PREFIX) and name not in running:
         name = next((each for each in running if each.startswith(f"{name}.")), name)
@@ -53,10 +53,16 @@ def collect_statuses(name: str | None) -> list[Status]:
         raise UsageError(
             f"no actor is named {name!r}. Existing actors: {describe_running_actors() if running else 'none'}"
         )
-    statuses = []
-    for each in running if name is None else [name]:
-        # Skip an actor that has stopped since the names were listed.
-        with contextlib.suppress(ValueError, ActorStopped, ray.exceptions.ActorDiedError):
-            status: Status = find_running_actor(each).gateways.query("status", ALL_MEMBERS)
-            statuses += [status.without_members(), *status.members()]
-    return statuses
+    return [status for each in (running if name is None else [name]) for status in statuses_of(each, running[each])]
+
+
+def statuses_of(name: str, listed: list[str]) -> list[Status]:
+    """Return the status of a stand-alone actor, or those of a pool and its actors. Empty if it has stopped.
+
+    Args:
+        listed: its entry in `running_actors`. To list the cluster again for each actor would take quadratic time.
+    """
+    with contextlib.suppress(ValueError, ActorStopped, ray.exceptions.ActorDiedError):
+        status: Status = find_running_actor(name, listed).gateways.query("status", ALL_MEMBERS, listed)
+        return [status.without_members(), *status.members()]
+    return []
