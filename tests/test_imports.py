@@ -33,7 +33,7 @@ LAYERS: tuple[tuple[str, ...], ...] = (
     ("transports", "storage", "clusters"),
     ("actors/process", "actors/ray_support"),
     *((f"actors/replicated/{package}",) for package in FRAMEWORK),
-    ("testing", "integrations", "ui", "doctor"),
+    ("testing", "integrations", "ui"),
     # The whole laboratory lies above the framework.
     ("laboratory/user_files", "laboratory/used_files", "laboratory/units", "laboratory/samples"),
     *((f"laboratory/{module}",) for module in ("latency_tables", "sites", "links")),
@@ -42,7 +42,7 @@ LAYERS: tuple[tuple[str, ...], ...] = (
     ("laboratory/inputs", "laboratory/services", "laboratory/metrics"),
     ("laboratory/simulator",),
     ("actors/laboratory", "actors/bench"),
-    ("laboratory/results",),
+    ("laboratory/results", "doctor"),
     ("laboratory/experiment",),
     tuple(
         f"laboratory/studies/{name}" for name in ("scale", "exploration", "impossibility", "mutation_score", "topology")
@@ -145,6 +145,11 @@ def test_a_library_is_imported_only_where_it_belongs() -> None:
         if (places := ONLY_IN.get(name.split(".", 1)[0])) and not any(place in path for place in places)
     ]
     assert not elsewhere
+
+
+def test_nothing_imports_rays_experimental_channels() -> None:
+    """Ray may withdraw them in any release."""
+    assert not [path for path in modules() for name, _ in imports(path) if name.startswith("ray.experimental.channel")]
 
 
 def test_no_modules_import_each_other_in_a_circle() -> None:

@@ -4,7 +4,7 @@ An experiment starts on Ray in these steps:
 
 1. `Coordinator.start` serializes the scenario into a `Wiring`, which every actor receives.
 2. The coordinator actor creates the process and memory actors (`Participants`), each on its assigned node.
-3. Each memory opens its transport: shared memory, an RDMA device, or Ray channels.
+3. The actors test which transports work between their nodes (`TransportPlan`), and each memory opens its own.
 4. Each process actor connects to the memories and to the other actors, and starts its heartbeats.
 5. `run_round` runs one protocol instance on every process, while the `FaultInjector` injects the planned faults.
 
@@ -28,7 +28,7 @@ from rayrdma.actors.laboratory.coordinator_actor import CoordinatorActor
 from rayrdma.actors.laboratory.footprint import require_ram
 from rayrdma.actors.laboratory.observing import RoundRecord, observe
 from rayrdma.actors.laboratory.reports import InstanceReport
-from rayrdma.actors.laboratory.wiring import Wiring
+from rayrdma.actors.laboratory.wiring import Transports, Wiring
 from rayrdma.actors.ray_support.cluster import ray_lost_error, ray_session
 from rayrdma.actors.ray_support.nodes import explain_lost_nodes, first_nodes, this_node_id
 from rayrdma.clusters.needs import Needs
@@ -36,7 +36,6 @@ from rayrdma.laboratory.checks.observation import Observation
 from rayrdma.laboratory.faults.plan import After, ClockSkew, Fault, LostCompletion
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.errors import EnvironmentProblem, ProtocolError, RayrdmaError, UsageError
-from rayrdma.transports.links import CARRIER
 
 Activity = Callable[[str, int, int], object]
 """A callback for what a run is doing, how many parts of that are done, and how many there are."""
@@ -51,7 +50,8 @@ class Coordinator:
     Attributes:
         transports: the number of (process, memory) pairs that use each transport, by transport name.
         queue_pairs: the total number of RDMA queue pairs that the processes hold.
-        messages: the name of the transport that carries messages between processes.
+        messages: the names of the transports that carry messages between processes.
+        fallbacks: a line for each transport that did not work.
         machines: for each node, the processes and memories on it, named like "p0" and "m2".
         addresses: the IP address of each node.
     """
@@ -61,17 +61,17 @@ class Coordinator:
         scenario: Scenario,
         actor: Any,
         addresses: list[str],
-        transports: dict[str, int],
-        queue_pairs: int,
+        transports: Transports,
         show: Activity | None,
     ) -> None:
         self._show = show
         self._scenario = scenario
         self._actor = actor
         self._round: ray.ObjectRef | None = None  # the round in flight, if any
-        self.transports = transports
-        self.queue_pairs = queue_pairs
-        self.messages = CARRIER
+        self.transports = transports.pairs
+        self.queue_pairs = transports.queue_pairs
+        self.messages = transports.messages
+        self.fallbacks = transports.fallbacks
         self.machines = scenario.placement(len(addresses)).parties()
         self.addresses = addresses
         self.files: dict[str, str] = {}  # as in `RoundRecord`, for all rounds so far
@@ -109,8 +109,8 @@ class Coordinator:
             coordinator = None
             try:
                 with explain_lost_nodes(nodes, "the run began"):
-                    transports, queue_pairs = _get(_follow(actor.set_up.remote(), actor, show), is_set_up=True)
-                coordinator = cls(scenario, actor, addresses, transports, queue_pairs, show)
+                    transports = _get(_follow(actor.set_up.remote(), actor, show), is_set_up=True)
+                coordinator = cls(scenario, actor, addresses, transports, show)
                 yield coordinator
             finally:
                 with contextlib.suppress(RayActorError, RayTaskError, GetTimeoutError):

@@ -34,7 +34,7 @@ from rayrdma.actors.laboratory.round_monitor import (
     RoundMonitor,
 )
 from rayrdma.actors.laboratory.tracing.event_log import keeps_log
-from rayrdma.actors.laboratory.wiring import ActorTrace, Wiring, has_common_start
+from rayrdma.actors.laboratory.wiring import ActorTrace, Transports, Wiring, has_common_start
 from rayrdma.actors.process.sweeper import claim
 from rayrdma.actors.ray_support.cluster import Reaper
 from rayrdma.laboratory.faults.network import Network
@@ -70,11 +70,9 @@ class CoordinatorHost:
         self._nodes = nodes
         self._stalls: dict[str, None] = {}  # a line for each link that has stalled in any round
 
-    def set_up(self) -> tuple[dict[str, int], int]:
+    def set_up(self) -> Transports:
         """Create the process and memory actors, connect them, and start heartbeats and failure monitoring.
 
-        Returns:
-            The number of (process, memory) pairs that use each transport, and the total number of RDMA queue pairs.
         Raises:
             EnvironmentProblem, UsageError: the scenario cannot run on this cluster.
         """
@@ -120,6 +118,8 @@ class CoordinatorHost:
         is_complete = all(report.has_finished or report.stopped for report in reports)
         if instance == self._scenario.rounds or not is_complete:
             self._participants.check_memories(is_unreachable)
+            if self._participants.uses_verbs:
+                self._participants.check_devices(is_unreachable)
         traces, why_no_trace = self._collect_traces(parties)
         if sum(each.events for each in traces) > self._wiring.trace_limit:
             traces, why_no_trace = (
@@ -149,7 +149,7 @@ class CoordinatorHost:
     def _losses(self) -> list[str]:
         away = self._node_monitor.were_unreachable
         nodes = [f"node{number} was unreachable" for number, node in enumerate(self._nodes) if node in away]
-        return [*nodes, *self._participants.losses, *self._stalls]
+        return [*nodes, *self._participants.losses, *self._participants.device_failures.values(), *self._stalls]
 
     def _collect_traces(self, parties: Sequence[Participant]) -> tuple[list[ActorTrace], str]:
         """Return the traces of the actors that began the round, or else the reason why the round has no trace."""

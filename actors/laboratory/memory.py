@@ -2,7 +2,7 @@
 
 A *memory* is a set of registers that the protocol's processes access remotely. An actor stores all of its own in one
 `Arena`. With the shm transport, processes access that directly, and the actor only creates and resets it. It takes no
-step when a process reads or writes, as the model requires. With Ray channels, only the actor maps the arena, and it
+step when a process reads or writes, as the model requires. With TCP or Ray, only the actor maps the arena, and it
 executes the operations that processes send to it.
 """
 
@@ -12,16 +12,18 @@ import os
 import tempfile
 import threading
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import AbstractContextManager
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
 import ray
 
-from rayrdma.actors.laboratory.devices import shared_device
+from rayrdma.actors.laboratory.devices import shared_device, why_device_failed
 from rayrdma.actors.laboratory.memory_layout import MemoryLayout, without_value_files
 from rayrdma.actors.laboratory.open_files import reserve_files
 from rayrdma.actors.laboratory.participant_actor import ParticipantHost, collect_garbage_rarely
 from rayrdma.actors.laboratory.tracing.effects import EffectLog, NumberedProxy
+from rayrdma.actors.laboratory.transport_choice import SHM, VERBS
 from rayrdma.actors.laboratory.wiring import FIRST_INSTANCE, ActorTrace, Wiring
 from rayrdma.actors.process.live_process import CrashCountdown
 from rayrdma.actors.replicated.common import background_failures
@@ -29,16 +31,16 @@ from rayrdma.laboratory.faults.plan import After, Crash
 from rayrdma.model.operations import OPERATION_NAMES
 from rayrdma.model.regions import Region
 from rayrdma.transports.connection import PENDING, Connection
-from rayrdma.transports.multiplex import BatchService, max_batch_bytes
-from rayrdma.transports.ray_channel import ChannelServer, make_channel, unlink_orphaned_semaphores, unlink_semaphores
+from rayrdma.transports.multiplex import BatchService
+from rayrdma.transports.ray_channel import RayServer
 from rayrdma.transports.service import MemoryService, as_bytes
 from rayrdma.transports.shm import Arena, ShmConnection
-from rayrdma.transports.tcp import TcpServer
+from rayrdma.transports.tcp import TCP, TcpServer
 from rayrdma.transports.wire_format import FrameRequest
 
 if TYPE_CHECKING:
+    from rayrdma.actors.laboratory.verbs_connection import MonitoredConnection
     from rayrdma.transports.verbs.agent import VerbsMemory
-    from rayrdma.transports.verbs.connection import VerbsConnection
     from rayrdma.transports.verbs.lines import Port
 
 FILES_PER_AGENT = 3
@@ -84,18 +86,18 @@ class MemoryHost(ParticipantHost):
         }
         self._operation_lock = threading.Lock()
         self._registered: dict[int, VerbsMemory] = {}
-        self._relayed: list[tuple[int, MemoryService, VerbsConnection, Port]] = []
+        self._relayed: list[tuple[int, MemoryService, MonitoredConnection, Port]] = []
         self._secrets: Mapping[int, str] = {}
         self._host_of: Mapping[int, int] = {}
-        self._servers: list[ChannelServer] = []
+        self._ray_server = RayServer(self._serve_host)
 
     def open(
-        self, transport: str, secrets: Mapping[int, str], host_of: Mapping[int, int]
+        self, transports: Collection[str], secrets: Mapping[int, str], host_of: Mapping[int, int]
     ) -> tuple[str, dict[int, str]]:
-        """Create this actor's memories and make them reachable over ``transport``.
+        """Create this actor's memories and make them reachable.
 
         Args:
-            transport: "shm", "verbs" or "ray-channel".
+            transports: those that the processes use to reach them.
             secrets: each process's token, by process id. Transports other than shm use it to authenticate the process.
             host_of: the host that may speak for each process.
         Returns:
@@ -106,11 +108,11 @@ class MemoryHost(ParticipantHost):
         self._secrets = secrets
         self._host_of = host_of
         agents = {}
-        if transport == "shm":
+        if SHM in transports:
             path = self._wiring.arena_path(self._numbers)
             self._arena = Arena.create(path, self._layout.segments(self._numbers), FIRST_INSTANCE)
             return "", {}
-        if transport == "verbs":
+        if VERBS in transports:
             reserve_files(sum(FILES_PER_AGENT + len(self._layout.users(number)) for number in self._numbers))
             agents = {number: self._register(number) for number in self._numbers}
         else:
@@ -119,6 +121,8 @@ class MemoryHost(ParticipantHost):
             with tempfile.TemporaryDirectory(dir=directory if os.path.isdir(directory) else None) as own:
                 layouts = self._layout.segments(self._numbers, has_value_files=False)
                 self._arena = Arena.create(f"{own}/memories", layouts, FIRST_INSTANCE)
+        if TCP not in transports:
+            return "", agents
         reserve_files(len({*host_of.values()}))
         endpoint = f"tcp://{ray.util.get_node_ip_address()}:*"
         # An experiment has no status page to report background failures to, so they are only logged.
@@ -135,13 +139,12 @@ class MemoryHost(ParticipantHost):
         return self._registered[number].address
 
     def unlink(self) -> None:
-        """Remove the files of the memories and channels, so that a crash cannot leave them behind.
+        """Remove the file of the memories, so that a crash cannot leave it behind.
 
-        Call this only after all processes have connected, because they open the files by name.
+        Call this only after all processes have connected, because they open the file by name.
         """
         if self._arena is not None:
             self._arena.path.unlink(missing_ok=True)
-        unlink_semaphores()
 
     def reset(self, instance: int) -> None:
         """Clear the protocol's regions for a new instance. Operations of older instances no longer take effect."""
@@ -151,14 +154,16 @@ class MemoryHost(ParticipantHost):
             for number in self._numbers:
                 self._arena.segment(number).reset(instance)
         for memory in self._registered.values():
-            memory.reset(instance)
+            with _explain_device_errors():
+                memory.reset(instance)
 
     def crash(self, numbers: Collection[int]) -> None:
         """Crash some memories. They never respond again, whether or not the actor is killed afterwards."""
         self._crashed.update(numbers)
         for number in numbers:
             if self._arena is None:
-                self._registered[number].crash()
+                with _explain_device_errors():
+                    self._registered[number].crash()
             else:
                 self._arena.segment(number).crash(ALL_INSTANCES)
         self._release_relays()
@@ -191,11 +196,15 @@ class MemoryHost(ParticipantHost):
         with self._operation_lock:  # an operation may be about to crash its memory
             return ActorTrace(self._effects.entries(), crashed_memories=self._crashed.copy())
 
-    def accept(self, host: int, requests: Any, reader: Any, node: str) -> Any:
-        """Serve one host's requests from the channel ``requests``, and return the channel for the replies."""
-        replies = make_channel(reader, node, max_batch_bytes(self._layout.declared))
-        self._servers.append(ChannelServer(self._serve_host(host), host, requests, replies))
-        return replies
+    def device_failures(self) -> dict[int, str]:
+        """Return the memories that a failed RDMA device has cut off here, and why."""
+        if self._registered and (why := why_device_failed()):
+            return dict.fromkeys(self._registered, why)
+        return {number: why for number, _, connection, _ in self._relayed if (why := connection.failure)}
+
+    def execute(self, host: int, frame: bytes) -> bytes | None:
+        """Execute a batch of operations that a host sends over Ray, and return the replies."""
+        return self._ray_server.apply(host, frame)
 
     def _serve_host(self, host: int) -> BatchService:
         return BatchService(partial(self._serve, host))
@@ -215,13 +224,13 @@ class MemoryHost(ParticipantHost):
 
     def _relay(self, number: int, process: int, regions: list[Region]) -> MemoryService:
         """Return a service that forwards operations to an RDMA memory on behalf of a process without an RDMA device."""
-        from rayrdma.transports.verbs.connection import VerbsConnection
+        from rayrdma.actors.laboratory.verbs_connection import MonitoredConnection
         from rayrdma.transports.verbs.lines import Port
 
         port = Port(shared_device())
         agent = self._registered[number].address
         users = self._layout.users(number)
-        connection = VerbsConnection(port, agent, self._secrets[process], regions, users.index(process), len(users))
+        connection = MonitoredConnection(port, agent, self._secrets[process], regions, users.index(process), len(users))
         service = MemoryService(connection, regions, waits=True)
         self._relayed.append((number, service, connection, port))
         self._release_relays()
@@ -231,10 +240,6 @@ class MemoryHost(ParticipantHost):
         """Release all resources. Services and connections are closed before the ports and memories that they use."""
         for _, service, _, _ in self._relayed:
             service.close()
-        for server in self._servers:
-            server.close()
-        unlink_semaphores()  # a set-up that has failed has left them
-        unlink_orphaned_semaphores()
         for _, _, connection, port in self._relayed:
             connection.close()
             port.close()
@@ -242,6 +247,12 @@ class MemoryHost(ParticipantHost):
             memory.close()
         if self._effects is not None:
             self._effects.close()
+
+
+def _explain_device_errors() -> AbstractContextManager[None]:
+    from rayrdma.actors.laboratory.verbs_connection import explain_device_errors
+
+    return explain_device_errors()
 
 
 MemoryActor = ray.remote(num_cpus=0, max_restarts=0, max_task_retries=0, max_concurrency=8)(MemoryHost)

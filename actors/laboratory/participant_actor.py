@@ -5,7 +5,7 @@ from __future__ import annotations
 import gc
 import os
 import threading
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -13,7 +13,8 @@ from typing import Any, NamedTuple
 import ray
 
 from rayrdma.actors.laboratory.clocks import ClockReading, read_clocks
-from rayrdma.actors.laboratory.devices import why_no_device
+from rayrdma.actors.laboratory.devices import has_card, why_no_device
+from rayrdma.actors.laboratory.route_probe import RouteProbe, Site
 from rayrdma.actors.process.omega import pid_namespace
 from rayrdma.clusters.capacity import bytes_available, bytes_below_ulimit, private_bytes
 
@@ -47,23 +48,28 @@ def host_identity() -> str:
     return f"{boot}/{Path('/dev/shm').stat().st_dev}"
 
 
+def this_site(node: str) -> Site:
+    """Return the site of this process, given the name of its node."""
+    return Site(node, host_identity(), why_no_device(), has_card())
+
+
 def collect_garbage_rarely(parties: int) -> None:
     """Scale this actor's interval between collections to its processes or memories, whose objects are long-lived."""
     young, *older = gc.get_threshold()
     gc.set_threshold(max(young, OBJECTS_PER_PARTY * parties), *older)
 
 
-class ParticipantHost:
+class ParticipantHost(RouteProbe):
     """The base class of the actors that host a run's processes or memories."""
 
-    def whereabouts(self) -> dict[str, Any]:
-        """Return the attributes of this actor's `Participant` that describe its location."""
+    def whereabouts(self, nodes: Sequence[str]) -> dict[str, Any]:
+        """Return the attributes of this actor's `Participant` that describe its location among the run's ``nodes``."""
+        node = ray.get_runtime_context().get_node_id()
         return {
             "pid": os.getpid(),
             "pid_namespace": pid_namespace(),
-            "node": ray.get_runtime_context().get_node_id(),
-            "host": host_identity(),
-            "no_device": why_no_device(),
+            "node": node,
+            "site": this_site(f"node{nodes.index(node)}"),
         }
 
     def read_clocks(self) -> ClockReading:

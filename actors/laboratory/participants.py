@@ -9,7 +9,7 @@ import signal
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -20,20 +20,18 @@ from ray.exceptions import GetTimeoutError, RayActorError, RayTaskError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from rayrdma.actors.laboratory.clocks import ClockOffset, ClockReading, clock_error_ms, measure_offset
+from rayrdma.actors.laboratory.devices import DEVICE_REMEDY
 from rayrdma.actors.laboratory.memory import ALL_INSTANCES, MemoryActor
-from rayrdma.actors.laboratory.memory_backends import choose_memory_transport
-from rayrdma.actors.laboratory.memory_layout import MemoryLayout
 from rayrdma.actors.laboratory.participant_actor import host_identity
 from rayrdma.actors.laboratory.process import ProcessActor
-from rayrdma.actors.laboratory.wiring import MemoryAddress, Wiring
+from rayrdma.actors.laboratory.route_probe import Site
+from rayrdma.actors.laboratory.transport_choice import SHM, VERBS
+from rayrdma.actors.laboratory.transport_plan import TransportPlan
+from rayrdma.actors.laboratory.wiring import MemoryAddress, Transports, Wiring
 from rayrdma.actors.process.omega import pid_namespace
 from rayrdma.clusters.placement import Group
-from rayrdma.laboratory.checks.registry import demands_trace
 from rayrdma.laboratory.faults.listing import list_parties
-from rayrdma.laboratory.faults.plan import After, Crash
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.transports.multiplex import max_batch_bytes
-from rayrdma.transports.ray_channel import channel_bytes
 from rayrdma.transports.shm import Arena
 
 ACTOR_SETUP_TIMEOUT_S = 120.0
@@ -50,10 +48,9 @@ class Participant:
         members: the ids of the processes or memories in the actor.
         hold: a call that fails when the actor dies, and returns only to report a memory's planned crash.
         pid_namespace: the only namespace in which ``pid`` names the actor. Containers that share /dev/shm, and so have
-            the same ``host``, may still have different ones.
+            the same host, may still have different ones.
         node: the id of the actor's Ray node.
-        host: the identity of the actor's host. Actors with the same value can share memory.
-        no_device: the reason why the host has no usable RDMA device, or an empty string if it has one.
+        site: its node's name, its host and its RDMA device.
         clock_offset_ns: what must be added to the coordinator's monotonic clock to get that of a process actor.
     """
 
@@ -63,8 +60,7 @@ class Participant:
     pid: int = 0
     pid_namespace: str = ""
     node: str = ""
-    host: str = ""
-    no_device: str = ""
+    site: Site = Site("", "")  # noqa: RUF009
     alive: bool = True
     clock_offset_ns: int = 0
 
@@ -85,6 +81,7 @@ class Participants:
         dead_processes, dead_memories: the ids of the processes and of the memories that have crashed.
         crashed_by_count: the memories whose actors have confirmed a crash at the planned operation.
         losses: a line for each actor that has died with members whose crash was not planned.
+        device_failures: a line for each node on which an RDMA device has left operations without a response.
         activity: the current stage of the set-up, how many actors have completed it, and how many must.
     """
 
@@ -93,7 +90,6 @@ class Participants:
         self._host, self._pid_namespace = host_identity(), pid_namespace()
         self._secrets = {process: secrets.token_hex(16) for process in range(self._scenario.n)}
         self._arenas: dict[Participant, Arena] = {}  # of the memory actors that use shm
-        self._layout = MemoryLayout(self._scenario)
         self._by_process: dict[int, Participant] = {}
         self._by_memory: dict[int, Participant] = {}
         self._clocks = {nodes[0]: ClockOffset()}
@@ -108,6 +104,7 @@ class Participants:
         self.dead_memories: set[int] = set()
         self.crashed_by_count: set[int] = set()
         self.losses: list[str] = []
+        self.device_failures: dict[str, str] = {}
 
     def pids(self) -> dict[str, int]:
         """Return the PID of every live process and memory, keyed by names such as "p0" and "m0"."""
@@ -136,16 +133,16 @@ class Participants:
 
     # Setup
 
-    def set_up(self) -> tuple[dict[str, int], int]:
-        """Create the process and memory actors and connect them to each other.
+    def set_up(self) -> Transports:
+        """Create the process and memory actors, find out which transports work, and connect the actors.
 
-        Returns:
-            The number of (process, memory) pairs that use each transport, and the total number of RDMA queue pairs.
         Raises:
             EnvironmentProblem, UsageError: the scenario cannot run on this cluster.
         """
         self._start_actors()
-        addresses = self._open_memories()
+        self.activity = "testing transports", 0, 1
+        plan = self._plan_transports()
+        opened = self._open_memories(plan)
         peers = get_setup_results([party.actor.as_peer.remote() for party in self.processes])
         calls = []
         for party in self.processes:
@@ -155,12 +152,17 @@ class Participants:
                 for number, other in enumerate(self.processes)
                 if other.pid_namespace == party.pid_namespace
             }
-            calls.append(party.actor.connect.remote(addresses, peers, secrets, pids))
+            addresses = [
+                MemoryAddress(memory.members, memory.actor, plan.memories[memory.id][party.site].transport, *found)
+                for memory, found in opened.items()
+            ]
+            calls.append(party.actor.connect.remote(addresses, peers, plan.peers_over_ray(party.id), secrets, pids))
         connected = self._complete("connecting actors", calls)
         get_setup_results([party.actor.unlink.remote() for party in self.memories])
         self._compare_clocks()
         get_setup_results([party.actor.beat.remote() for party in self.processes])
-        return dict(sum((pairs for pairs, _ in connected), Counter())), sum(count for _, count in connected)
+        pairs = dict(sum((pairs for pairs, _ in connected), Counter()))
+        return Transports(pairs, sum(count for _, count in connected), plan.messages, plan.fallbacks)
 
     def _compare_clocks(self) -> None:
         """Measure the clock of each node but the coordinator's, which is the first."""
@@ -201,7 +203,8 @@ class Participants:
         self._by_process = {member: party for party in self.processes for member in party.members}
         self._by_memory = {member: party for party in self.memories for member in party.members}
         parties = self.processes + self.memories
-        locations = self._complete("starting actors", [party.actor.whereabouts.remote() for party in parties])
+        calls = [party.actor.whereabouts.remote(self._nodes) for party in parties]
+        locations = self._complete("starting actors", calls)
         for party, location in zip(parties, locations, strict=True):
             vars(party).update(location, hold=party.actor.hold.remote())
 
@@ -214,53 +217,21 @@ class Participants:
             )
         return parties
 
-    def _open_memories(self) -> list[MemoryAddress]:
-        """Choose a transport for each memory actor, open its memories, and return their addresses."""
-        carriers = {party: self._choose_transport(party) for party in self.memories}
-        self._check_object_store_capacity(carriers)
-        self.uses_verbs = "verbs" in carriers.values()
+    def _plan_transports(self) -> TransportPlan:
+        processes = [(party.members, party.actor, party.site) for party in self.processes]
+        memories = [(party.members, party.actor, party.site) for party in self.memories]
+        return TransportPlan(self._scenario, processes, memories, self._host, self._wiring.tcp, get_setup_results)
+
+    def _open_memories(self, plan: TransportPlan) -> dict[Participant, tuple[str, dict[int, str]]]:
+        """Open the memories of each actor, and return the ``server`` and the ``agents`` of its `MemoryAddress`."""
+        used = {party: {each.transport for each in plan.memories[party.id].values()} for party in self.memories}
+        self.uses_verbs = any(VERBS in transports for transports in used.values())
         host_of = {process: party.id for process, party in self._by_process.items()}
-        calls = [party.actor.open.remote(carrier, self._secrets, host_of) for party, carrier in carriers.items()]
+        calls = [party.actor.open.remote(transports, self._secrets, host_of) for party, transports in used.items()]
         opened = self._complete("preparing memory actors", calls)
-        shared = [party for party, carrier in carriers.items() if carrier == "shm"]
+        shared = [party for party, transports in used.items() if SHM in transports]
         self._arenas = {party: Arena.attach(self._wiring.arena_path(party.members)) for party in shared}
-        return [
-            MemoryAddress(party.members, party.actor, party.node, carrier, *found)
-            for (party, carrier), found in zip(carriers.items(), opened, strict=True)
-        ]
-
-    def _choose_transport(self, party: Participant) -> str:
-        counts = any(
-            self.memory(fault.memory) is party
-            for fault in self._scenario.faults
-            if isinstance(fault, Crash) and fault.memory is not None and isinstance(fault.at, After)
-        )
-        is_checked = demands_trace(self._scenario.protocol)
-        return choose_memory_transport(self._scenario.transport, party, self.processes, self._host, counts, is_checked)
-
-    def _check_object_store_capacity(self, carriers: Mapping[Participant, str]) -> None:
-        """Raise `EnvironmentProblem` if the run's Ray channels would not fit into Ray's object store.
-
-        Without this check, Ray would allocate each channel's size in private memory and then wait for space.
-        """
-        if self._wiring.tcp:
-            return
-        links = {
-            (self.process(user), party)
-            for party, carrier in carriers.items()
-            if carrier != "shm"
-            for memory in party.members
-            for user in self._layout.users(memory)
-            if carrier == "ray-channel" or self.process(user).no_device
-        }
-        memories = sum(len(party.members) for party in {party for _, party in links})
-        needed = 2 * len(links) * channel_bytes(max_batch_bytes(self._layout.declared))
-        capacity = int(ray.cluster_resources().get("object_store_memory", 0))
-        if needed > capacity:
-            raise EnvironmentProblem(
-                f"the channels to {memories} memories need {needed} bytes of Ray's object store, which has {capacity}; "
-                "lower register_bytes, use --transport shm, or enlarge the store (ray start --object-store-memory=...)"
-            )
+        return dict(zip(used, opened, strict=True))
 
     # Crashes and shutdown
 
@@ -327,7 +298,7 @@ class Participants:
                 return
             # Record the loss first. A round may end as soon as it learns of the deaths.
             names = [f"{'m' if party in self.memories else 'p'}{member}" for member in lost]
-            self.losses.append(f"node{self._nodes.index(party.node)} has lost {list_parties(names)}")
+            self.losses.append(f"{party.site.node} has lost {list_parties(names)}")
             if party in self.memories:
                 self._mark_crashed(party, lost)
             else:
@@ -350,6 +321,18 @@ class Participants:
         calls = {party.actor.crashed_by_count.remote(): party for party in parties}
         for call in ray.wait([*calls], num_returns=len(calls), timeout=CHECK_TIMEOUT_S)[0]:
             self._take_counted_crashes(calls[call], call)
+
+    def check_devices(self, away: Callable[[str], bool]) -> None:
+        """Record the failures of RDMA devices, which a protocol cannot tell from crashes of memories."""
+        parties = [party for party in self.processes + self.memories if party.alive and not away(party.node)]
+        calls = {party.actor.device_failures.remote(): party for party in parties}
+        for call in ray.wait([*calls], num_returns=len(calls), timeout=CHECK_TIMEOUT_S)[0]:
+            node = calls[call].site.node
+            with contextlib.suppress(RayActorError):  # `watch` records that
+                for memory, why in ray.get(call).items():
+                    if memory not in self.dead_memories:
+                        line = f"RDMA from {node} to m{memory} failed ({why}); {DEVICE_REMEDY}"
+                        self.device_failures.setdefault(node, line)
 
     def _take_counted_crashes(self, party: Participant, call: Any) -> None:
         try:

@@ -36,7 +36,7 @@ class Wiring:
         sent: the pickled scenario. User-defined classes in it are pickled by value.
         folder: the run's private directory for sockets and, during setup, memories. The path is the same on every
             host.
-        tcp: whether messages use TCP, because the actors are on several hosts.
+        tcp: whether the actors are on several hosts, so that their inboxes listen on TCP ports.
         trace_limit: the number of events that a round may record, or 0 if the run is not traced.
     """
 
@@ -113,18 +113,33 @@ class MemoryAddress:
     Attributes:
         members: the ids of the memories.
         actor: the actor's handle.
-        node: the id of its Ray node.
-        transport: "shm", "verbs" or "ray-channel".
-        server: the TCP address at which other nodes reach the memories. Empty for shm.
-        agents: the address of each memory's RDMA control server, if the transport is verbs.
+        transport: the one that this host uses: "verbs", "shm", "tcp" or "ray-channel".
+        server: the TCP address of the memories, if any host uses tcp.
+        agents: the address of each memory's RDMA control server, if any host uses verbs.
     """
 
     members: Sequence[int]
     actor: Any
-    node: str
     transport: str
     server: str
     agents: Mapping[int, str]
+
+
+@dataclass(frozen=True)
+class Transports:
+    """The transports of a run whose actors are connected.
+
+    Attributes:
+        pairs: the number of (process, memory) pairs that use each transport.
+        queue_pairs: the total number of RDMA queue pairs that the processes hold.
+        messages: the names of the transports that carry messages.
+        fallbacks: a line for each transport that did not work.
+    """
+
+    pairs: dict[str, int]
+    queue_pairs: int
+    messages: str
+    fallbacks: list[str]
 
 
 @dataclass(frozen=True)

@@ -48,13 +48,13 @@ AUTO_ADDRESS = "auto"
 # The reaper's program. It waits for EOF on its standard input, which comes when the driver closes the pipe or exits for
 # any reason. It then kills the processes of the Ray that logs to the given directory, because after a kill -9 of the
 # driver some of them live on for minutes. Such a process either has its standard output in that directory, or is named
-# ray::... and has a log open there. Finally the reaper removes the directory, and the semaphores of the raylet whose
-# PID it read from the pipe. It forks to detach from its parent, because a Ray worker kills its children when it exits.
+# ray::... and has a log open there. Finally the reaper removes the directory. It forks to detach from its parent,
+# because a Ray worker kills its children when it exits.
 _REAPER = """
-import glob, os, shutil, signal, sys, time
+import os, shutil, signal, sys, time
 if os.fork():
     os._exit(0)
-raylet = sys.stdin.read()
+sys.stdin.read()
 folder, = sys.argv[1:]
 def opened(file):
     try:
@@ -78,8 +78,6 @@ deadline = time.monotonic() + 30
 while end_all() and time.monotonic() < deadline:
     time.sleep(0.05)
 shutil.rmtree(folder, ignore_errors=True)
-for file in glob.glob(f"/dev/shm/sem.hdr{raylet}-*") + glob.glob(f"/dev/shm/sem.obj{raylet}-*") if raylet else ():
-    os.path.exists(file) and os.unlink(file)
 """
 
 
@@ -108,10 +106,6 @@ class Reaper:
         finally:
             os.close(read_end)
             os.close(ends)
-
-    def set_raylet_pid(self, raylet: int) -> None:
-        """Send the raylet's PID to the reaper, so that it also removes the semaphores of that raylet's channels."""
-        os.write(self._pipe, str(raylet).encode())
 
     def close(self) -> None:
         """Start the cleanup and wait until it has finished."""
@@ -307,8 +301,6 @@ def _private_ray(object_store_bytes: int) -> Iterator[None]:
                         "busy, try again later; otherwise run `ray start --head` and read the raylet's log"
                     ) from error
                 raise EnvironmentProblem(f"Ray could not be started on this host: {_one_line_reason(error)}") from error
-            if raylet := _raylet(folder):
-                reaper.set_raylet_pid(raylet)
             try:
                 yield
             finally:
@@ -318,16 +310,6 @@ def _private_ray(object_store_bytes: int) -> Iterator[None]:
             os.environ.pop(name, None)
         server.close()
         reaper.close()
-
-
-def _raylet(folder: str) -> int | None:
-    """Return the PID of the raylet that keeps its files in ``folder``, or None if it has exited."""
-    for process in filter(str.isdecimal, os.listdir("/proc")):
-        with contextlib.suppress(OSError):  # the process has just exited
-            program, _, arguments = Path("/proc", process, "cmdline").read_bytes().partition(b"\0")
-            if program.endswith(b"/raylet") and os.fsencode(f"{folder}/") in arguments:
-                return int(process)
-    return None
 
 
 def _minimal_ray() -> contextlib.AbstractContextManager[None]:

@@ -66,7 +66,7 @@ def run(
     ] = None,
     engine: Annotated[str, typer.Option(help="sim (the simulator) or ray (Ray actors).")] = "sim",
     transport: Annotated[
-        str, typer.Option(help="How processes reach memories on Ray: auto, verbs, shm or ray-channel.")
+        str, typer.Option(help="How processes reach memories on Ray: auto, verbs, shm, tcp or ray-channel.")
     ] = "auto",
     inputs: Annotated[
         str | None,

@@ -73,7 +73,7 @@ def sweep(
     schedule: Annotated[
         str, typer.Option(help="The simulator's schedule: constant, jitter or adversary.")
     ] = "constant",
-    transport: Annotated[str, typer.Option(help="For live runs: auto, verbs, shm or ray-channel.")] = "auto",
+    transport: Annotated[str, typer.Option(help="For live runs: auto, verbs, shm, tcp or ray-channel.")] = "auto",
     timeout: Annotated[
         float | None, typer.Option(help="Seconds that one run may take.", show_default="60 on Ray, otherwise 600")
     ] = None,

@@ -117,7 +117,7 @@ class RunConfig:
 
     Args:
         engine: ``sim`` for the simulator, or ``ray``.
-        transport: how processes reach memories on Ray: ``auto``, ``verbs``, ``shm`` or ``ray-channel``.
+        transport: how processes reach memories on Ray: ``auto``, ``verbs``, ``shm``, ``tcp`` or ``ray-channel``.
         schedule: the simulator's schedule: ``constant`` (the common case), ``jitter`` or ``adversary``.
         seed: the seed for all random choices.
         rounds: the number of consecutive protocol instances to run on the same processes and memories.
@@ -641,6 +641,7 @@ def _run_live(
         for observation in coordinator.rounds():
             decided = recording.add(observation, ended=observation.holdup is None and not observation._shortage)
             recording.transports, recording.messages = coordinator.transports, coordinator.messages
+            recording.fallbacks = coordinator.fallbacks
             recording.queue_pairs, recording.machines = coordinator.queue_pairs, coordinator.machines
             recording.addresses, recording.files = coordinator.addresses, coordinator.files
             _report_progress(progress, recording)

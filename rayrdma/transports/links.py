@@ -1,8 +1,8 @@
 """Frames between the hosts of a run over ZeroMQ, with one inbox per host.
 
 A *host* is an OS process that runs some of the protocol's processes. A send hands the frame to ZeroMQ's I/O thread and
-never blocks. ZeroMQ was chosen by measurement: a Ray actor call has 7 to 10 times the round-trip time, and a Ray
-channel has a single slot, so a sender would wait for its receiver. `rayrdma bench` repeats both measurements.
+never blocks. ZeroMQ was chosen by measurement: a Ray actor call has 7 to 10 times the round-trip time. `rayrdma bench`
+repeats that measurement. Where ZeroMQ cannot connect, `ray_channel` uses such calls.
 
 On a network, the sender is authenticated by its key, and a frame that claims another sender is dropped. On one node,
 where all hosts run as the same user, the sender that a frame names is trusted.
@@ -33,6 +33,7 @@ HIGH_WATER_MARK = 256
 MAX_FRAME_BYTES = 1 << 18
 LINK_TIMEOUT_S = 60.0
 """How long a host waits for its links to come up."""
+GREETING_POLL_INTERVAL_S = 0.01
 
 
 class Envelope(msgspec.Struct, frozen=True, array_like=True):
@@ -179,7 +180,7 @@ def await_links(inbox: Inbox, outbox: Outbox) -> None:
         if (frame := inbox.receive()) is not None:
             unheard.pop(frame.host, None)
         elif (left := deadline - time.monotonic()) > 0:
-            inbox.wait(left)
+            inbox.wait(min(left, GREETING_POLL_INTERVAL_S))  # a greeting over Ray does not end the wait
         else:
             raise link_timeout_error(next(iter(unheard.values())))
 
@@ -188,5 +189,5 @@ def link_timeout_error(address: str) -> EnvironmentProblem:
     """Return the error for a link that has not come up. It omits the keys in the peer's address."""
     return EnvironmentProblem(
         f"the link with the actor at {address.partition('|')[0]} did not come up within {LINK_TIMEOUT_S:g} s; "
-        "check that its node has free CPUs, and that no firewall separates the nodes"
+        "check that its node has free CPUs; behind a firewall, use --transport ray-channel"
     )

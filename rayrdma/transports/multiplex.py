@@ -1,4 +1,4 @@
-"""Carries the operations of many processes on many memories over one TCP connection or one pair of Ray channels.
+"""Carries the operations of many processes on many memories over one link, by TCP or by Ray's calls.
 
 One numbered batch is in flight at a time, so the carrier's guarantee that a request executes once covers the batch.
 Operations that are issued meanwhile form the next one. A crashed memory leaves its own operations unanswered, and holds
@@ -8,15 +8,15 @@ up no others.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import cache
 
 import msgspec
 
-from rayrdma.model.regions import ENCODE, Region
+from rayrdma.model.regions import ENCODE
 
 from .service import FrameHandler
-from .wire_format import FrameEnd, frame_bytes
+from .wire_format import FrameEnd
 
 BATCH_BYTES = 16_384
 """A batch of requests or of replies ends with the frame that takes it past this size."""
@@ -24,11 +24,6 @@ ENTRY_OVERHEAD_BYTES = 16
 
 _decode_requests = msgspec.msgpack.Decoder(tuple[int, list[tuple[int, int, bytes]]]).decode
 _decode_replies = msgspec.msgpack.Decoder(tuple[int, list[bytes | None]]).decode
-
-
-def max_batch_bytes(regions: Sequence[Region]) -> int:
-    """Return the maximum size of a batch of operations on these regions."""
-    return BATCH_BYTES + frame_bytes(regions)
 
 
 class BatchService:
@@ -62,14 +57,14 @@ class SharedLink:
     Args:
         end: the carrier.
         on_reply: called with the id of each process for which a reply has arrived.
-        descriptor: becomes readable when a reply may have arrived. None if the carrier has to be polled.
+        descriptor: becomes readable when a reply may have arrived.
 
     Attributes:
         is_waiting: whether a batch is in flight.
         batch: the number of the latest batch.
     """
 
-    def __init__(self, end: FrameEnd, on_reply: Callable[[int], None], descriptor: int | None = None) -> None:
+    def __init__(self, end: FrameEnd, on_reply: Callable[[int], None], descriptor: int) -> None:
         self.end = end
         self.descriptor = descriptor
         self.is_waiting = False

@@ -1,7 +1,7 @@
 """A proxy that executes a process's request frames on a local connection to a memory.
 
 A process needs the proxy if it cannot access the memory directly: it is on another node than a shared-memory segment,
-it uses a Ray channel, or it has no RDMA device while other processes use verbs. In the last case, the CPU of the
+it uses Ray's calls, or it has no RDMA device while other processes use verbs. In the last case, the CPU of the
 memory's host must not touch the registers while devices do, because an RDMA atomic is atomic only with respect to other
 operations of the same device. The proxied operations therefore go through a device too, over queue pairs that have the
 process's permissions.
@@ -25,7 +25,7 @@ from rayrdma.model.regions import ENCODE, MALFORMED_DATA_ERRORS, Region
 
 from .connection import PENDING, Connection
 from .direct import Direct
-from .wire_format import ACKED, REFUSED, VALUE, FrameRequest, decode_request
+from .wire_format import ACKED, REFUSED, VALUE, FrameRequest, decode_numbered, decode_request
 
 _MAX_SPIN_POLLS = 100
 _POLL_INTERVAL_S = 0.0002
@@ -41,6 +41,25 @@ class FrameHandler(Protocol):
 
     def apply(self, process: int, frame: bytes) -> bytes | None:
         """Execute a request of ``process``. Return the reply frame, or None if the memory has crashed."""
+
+
+class OperationSequence:
+    """The sequence of one process's operations on one memory. Each executes at most once, even if it is resent."""
+
+    def __init__(self, memory: FrameHandler, process: int) -> None:
+        self._memory, self._process = memory, process
+        self._last = 0
+        self._reply: bytes | None = None
+
+    def apply(self, frame: bytes) -> bytes | None:
+        """Execute a new request and return its reply.
+
+        For a duplicate of the latest request, return the cached reply. For an older request, return None.
+        """
+        number = decode_numbered(frame).number
+        if number > self._last:
+            self._last, self._reply = number, self._memory.apply(self._process, frame)
+        return self._reply if number == self._last else None
 
 
 class MemoryService:

@@ -30,7 +30,7 @@ from rayrdma.steady_clock import monotonic
 from .endpoints import endpoint_of, family, host_and_port
 from .local_socket import LocalSocketClient
 from .sealed import AcceptedWire, ConnectingWire, new_key, public
-from .service import FrameHandler
+from .service import FrameHandler, OperationSequence
 from .wire_format import decode_numbered
 
 TCP = "tcp"
@@ -53,25 +53,6 @@ MAX_EPOLL_EVENTS = 32
 """The maximum number of events that one epoll call returns. The next call returns the rest."""
 
 
-class _OperationSequence:
-    """The sequence of one process's operations on one memory. Each executes at most once, even if it is resent."""
-
-    def __init__(self, memory: FrameHandler, process: int) -> None:
-        self._memory, self._process = memory, process
-        self._last = 0
-        self._reply: bytes | None = None
-
-    def apply(self, frame: bytes) -> bytes | None:
-        """Execute a new request and return its reply.
-
-        For a duplicate of the latest request, return the cached reply. For an older request, return None.
-        """
-        number = decode_numbered(frame).number
-        if number > self._last:
-            self._last, self._reply = number, self._memory.apply(self._process, frame)
-        return self._reply if number == self._last else None
-
-
 class _RemoteClient:
     """A remote client that is connected either to one local memory or to a local process.
 
@@ -85,7 +66,7 @@ class _RemoteClient:
     def __init__(self, wire: AcceptedWire) -> None:
         self.wire = wire
         self.waits_for = wire.events
-        self.line: _OperationSequence | None = None
+        self.line: OperationSequence | None = None
         self.process: int | None = None
         self.caller: LocalSocketClient | None = None
         self.caller_waits_for = select.EPOLLIN
@@ -133,7 +114,7 @@ class TcpServer:
             raise EnvironmentProblem(f"memories cannot be served at {endpoint}: {error}") from error
         self._listener.setblocking(False)
         self.address = f"{endpoint_of(host, self._listener.getsockname()[1])}|{public(self._key)}"
-        self._lines: dict[bytes, _OperationSequence] = {}
+        self._lines: dict[bytes, OperationSequence] = {}
         self._guests: dict[int, _RemoteClient] = {}  # all clients, by the descriptor of their TCP connection
         self._unauthenticated: dict[int, _RemoteClient] = {}  # the clients that have not authenticated yet
         # The clients that call a local process, by the descriptor of their connection to that process.
@@ -233,7 +214,7 @@ class TcpServer:
             guest.process = process
             self._connect_guest(guest)
         else:
-            guest.line = self._lines.get(identity) or _OperationSequence(self._memory(part, process), process)
+            guest.line = self._lines.get(identity) or OperationSequence(self._memory(part, process), process)
             self._lines[identity] = guest.line
 
     def _connect_guest(self, guest: _RemoteClient) -> None:

@@ -29,7 +29,6 @@ from rayrdma.model.regions import ENCODE, Region
 from .connection import PENDING, Call, Pending
 
 VALUE, ACKED, REFUSED = 0, 1, 2
-FRAME_OVERHEAD_BYTES = 512
 
 
 class FrameRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -60,13 +59,6 @@ class Numbered(msgspec.Struct, frozen=True, array_like=True):
 decode_numbered = msgspec.msgpack.Decoder(Numbered).decode
 decode_request = msgspec.msgpack.Decoder(FrameRequest).decode
 decode_reply = msgspec.msgpack.Decoder(FrameReply).decode
-
-
-def frame_bytes(regions: Sequence[Region]) -> int:
-    """Return the maximum size in bytes of a frame for an operation on any of these regions."""
-    return FRAME_OVERHEAD_BYTES + max(
-        (region.registers * (region.register_bytes + 16) for region in regions), default=0
-    )
 
 
 class FrameEnd(Protocol):

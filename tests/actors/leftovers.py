@@ -92,23 +92,15 @@ def _is_marked(pid: int, mark: str) -> bool:
 
 
 def shared_files(mark: str) -> set[str]:
-    """Our files in shared memory: folders of runs, and semaphores of Ray's channels.
+    """The folders of our runs in shared memory.
 
     Others may be at work on this machine. A folder is theirs while its reaper, which has it among its arguments,
-    lives and has not this mark; a semaphore while the raylet that it is named after does.
+    lives and has not this mark.
     """
     marked = processes(mark)
     others = {pid: command for pid, command in _commands().items() if pid not in marked}
-    found = set()
-    for file in SHARED_MEMORY.iterdir():
-        semaphore = re.match(r"sem\.(?:hdr|obj)(\d+)-", file.name)
-        if file.name.startswith("rayrdma-"):
-            foreign = any(str(file) in command for command in others.values())
-        else:
-            foreign = semaphore is None or int(semaphore[1]) in others
-        if not foreign:
-            found.add(file.name)
-    return found
+    folders = SHARED_MEMORY.glob("rayrdma-*")
+    return {folder.name for folder in folders if not any(str(folder) in command for command in others.values())}
 
 
 def _commands() -> dict[int, str]:

@@ -28,7 +28,7 @@ USAGE = [
     (["run", "disk-paxos", "--memories", "9" * 20], ["too many; the limit is 100,000"]),
     (["run", "paxos", "--byzantine", "p²:equivocate"], ["'p²:equivocate' does not specify a Byzantine process"]),
     (["run", "paxos", "--engine", "spark"], ["'spark'", "sim, ray"]),
-    (["run", "paxos", "--engine", "ray", "--transport", "tcp"], ["'tcp'", "auto, verbs, shm, ray-channel"]),
+    (["run", "paxos", "--engine", "ray", "--transport", "udp"], ["'udp'", "auto, verbs, shm, tcp, ray-channel"]),
     (["run", "paxos", "--schedule", "lazy"], ["'lazy'", "constant, jitter, adversary"]),
     (["run", "disk-paxos", "--memories", "0"], ["disk-paxos needs memories", "--memories 3"]),
     (["run", "paxos", "--memories", "-1"], ["-1 memories"]),

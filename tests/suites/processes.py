@@ -132,9 +132,7 @@ def shared_files_of(pid: int) -> set[str]:
         for descriptor in (process / "fd").iterdir():
             with contextlib.suppress(OSError):  # the file has just been closed
                 texts.append(os.readlink(descriptor))
-    names = set(re.findall(rf"{SHARED_MEMORY}/([\w.-]+)", "\n".join(texts)))
-    # The semaphores of Ray's channels are named after their raylet, which does not open them.
-    return names | {name for name in os.listdir(SHARED_MEMORY) if re.match(rf"sem\.(hdr|obj){pid}-", name)}
+    return set(re.findall(rf"{SHARED_MEMORY}/([\w.-]+)", "\n".join(texts)))
 
 
 if __name__ == "__main__":

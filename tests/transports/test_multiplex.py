@@ -25,7 +25,7 @@ def test_each_request_executes_once_in_bounded_batches_and_a_crashed_memory_hold
 
     service = BatchService(lambda memory, process: SimpleNamespace(apply=apply))
     carrier = SimpleNamespace(transport="tcp", number=count(1).__next__, submit=submit, take=lambda: replies.pop(0))
-    link = SharedLink(carrier, woken.append)
+    link = SharedLink(carrier, woken.append, descriptor=-1)
     ends = [SharedEnd(link, process, process) for process in range(20)]
     for end in ends:
         end.submit(bytes(request_bytes))

@@ -1,95 +1,100 @@
-"""How both ends of a channel wait, on channels that never hold anything: Ray's own wait spins on a whole core."""
+"""Links over Ray's calls, with futures in place of Ray: order, duplicates, back pressure and deaths."""
 
-from __future__ import annotations
-
-import threading
 import time
-from typing import Any
+from concurrent.futures import Future
+from contextlib import closing
+from types import SimpleNamespace
 
-from ray.exceptions import RayChannelError, RayChannelTimeoutError
+import msgspec
+import pytest
+from ray.exceptions import ActorDiedError, RayTaskError
 
-from rayrdma.transports.ray_channel import MAX_FAST_POLLS, ChannelEnd, ChannelServer
-
-
-class Silent:
-    """A channel whose other end is dead."""
-
-    def __init__(self) -> None:
-        self.looks = 0
-        self.enough = threading.Event()
-        self.closed = False
-
-    def ensure_registered_as_reader(self) -> None: ...
-
-    def ensure_registered_as_writer(self) -> None: ...
-
-    def write(self, frame: bytes, timeout: float | None = None) -> None: ...
-
-    def read(self, timeout: float | None = None) -> bytes:
-        assert timeout == 0, "a wait that Ray would spin through"
-        self.looks += 1
-        if self.looks == 400:
-            self.enough.set()
-        if self.closed:
-            raise RayChannelError("closed")
-        raise RayChannelTimeoutError("nothing there")
-
-    def close(self) -> None:
-        self.closed = True
+from rayrdma.model.regions import ENCODE
+from rayrdma.transports.links import HIGH_WATER_MARK, Outbox
+from rayrdma.transports.ray_channel import RayEnd, RayInbox, RayOutbox
+from tests.actors.leftovers import wait_for
 
 
-def serve(requests: Any) -> ChannelServer:
-    memory: Any = None
-    return ChannelServer(memory, 0, requests, Silent())
+class Calls(list):
+    """A `Send` that keeps each frame with the future of its reply."""
+
+    def __call__(self, frame):
+        self.append((frame, future := Future()))
+        return SimpleNamespace(future=lambda: future)
 
 
-def test_a_memory_whose_process_is_silent_looks_less_and_less_often() -> None:
-    requests = Silent()
-    start = time.monotonic()
-    server = serve(requests)
-    assert requests.enough.wait(60)
-    waited = time.monotonic() - start
-    server.close()
-    # Without pauses the 400 looks take a few milliseconds. Pauses only get longer on a busy machine.
-    assert waited > 0.05, f"400 looks within {waited:.3f} s"
-    assert not server._thread.is_alive()
+def calling_twice(inbox, host):
+    """Return a `Send` that repeats every call, as Ray does after a broken connection."""
+
+    def send(frame):
+        future = Future()
+        inbox.server.apply(host, frame)
+        future.set_result(inbox.server.apply(host, frame))
+        return SimpleNamespace(future=lambda: future)
+
+    return send
 
 
-def test_a_process_that_is_not_answered_looks_rarely() -> None:
-    replies: Any = Silent()
-    end = ChannelEnd(Silent(), replies)
-    end.submit(b"never answered")
-    start = time.monotonic()
-    for _ in range(50_000):
-        assert end.take() is None
-    waited = time.monotonic() - start
-    assert MAX_FAST_POLLS < replies.looks <= MAX_FAST_POLLS + 2 + waited / 0.001
+@pytest.fixture
+def inbox():
+    with closing(RayInbox(f"inproc://{time.monotonic_ns()}", "", bool)) as inbox:
+        yield inbox
 
 
-class Taken(Silent):
-    """A channel whose reader has not let go of the last frame yet."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.frames: list[bytes] = []
-        self.taken = True
-
-    def write(self, frame: bytes, timeout: float | None = None) -> None:
-        assert timeout == 0, "a wait for somebody who may be dead"
-        if self.taken:
-            raise RayChannelTimeoutError("still there")
-        self.frames.append(frame)
+def receive(inbox):
+    frame = wait_for(inbox.receive, "a frame")
+    return frame.host, msgspec.msgpack.decode(frame.body)
 
 
-def test_a_request_that_finds_the_channel_taken_is_sent_later_and_nothing_is_lost() -> None:
-    requests: Any = Taken()
-    replies: Any = Silent()
-    end = ChannelEnd(requests, replies)
-    end.submit(b"a write")
+def test_one_call_is_in_flight():
+    calls, woken = Calls(), []
+    end = RayEnd(calls, lambda: woken.append(1))
+    end.submit(b"first")
+    end.submit(b"second")
+    assert (end.take(), len(calls), woken) == (None, 1, [])
+    calls[0][1].set_result(b"reply")
+    assert (end.take(), calls[1][0], woken) == (b"reply", b"second", [1])
+    end.close()
+    calls[1][1].set_result(b"late")
+    assert (end.take(), woken) == (None, [1])
+
+
+def test_a_dead_receiver_never_responds():
+    end = RayEnd(calls := Calls())
+    end.submit(b"first")
+    calls[0][1].set_exception(ActorDiedError())
     assert end.take() is None
-    assert requests.frames == []
-    requests.taken = False
-    assert end.take() is None
-    assert end.take() is None
-    assert requests.frames == [b"a write"]
-    assert end.lost is None
+    end.submit(b"second")
+    assert (len(calls), end.lost) == (1, "the link to the actor was lost (ActorDiedError)")
+
+
+def test_an_error_of_the_receiver_is_not_taken_for_its_death():
+    end = RayEnd(calls := Calls())
+    end.submit(b"first")
+    calls[0][1].set_exception(RayTaskError("execute", "", LookupError()))
+    with pytest.raises(RayTaskError):
+        end.take()
+
+
+def test_a_full_inbox_slows_its_sender_and_every_frame_arrives_once_and_in_order(inbox):
+    with closing(RayOutbox(0, {1: inbox.address}, "", False, {1: calling_twice(inbox, 0)})) as outbox:
+        sent = 0
+        for _ in range(20):
+            while outbox.offer(1, sent):
+                sent += 1
+            time.sleep(0.005)
+        assert HIGH_WATER_MARK <= sent <= 4 * HIGH_WATER_MARK
+        assert [receive(inbox) for _ in range(sent)] == [(0, number) for number in range(sent)]
+        assert not outbox.is_full(1)
+        assert inbox.receive() is None
+
+
+def test_calls_and_sockets_take_turns(inbox):
+    with closing(Outbox(2, {1: inbox.address})) as outbox:
+        for number in range(3):
+            outbox.offer(1, number)
+        inbox.server.apply(0, ENCODE((1, [0, 1, 2])))
+        began = time.monotonic()
+        inbox.wait(30)
+        assert time.monotonic() - began < 10
+        assert [receive(inbox) for _ in range(6)] == [(host, number) for number in range(3) for host in (2, 0)]

@@ -28,7 +28,7 @@ from rayrdma.transports.verbs.preparation import Preparation
 from rayrdma.transports.wire_format import FrameConnection, FrameEnd
 
 if TYPE_CHECKING:
-    from rayrdma.transports.verbs.connection import VerbsConnection
+    from rayrdma.actors.laboratory.verbs_connection import MonitoredConnection
     from rayrdma.transports.verbs.lines import Port
 
 MAX_EARLY_CONNECTIONS = 1000
@@ -96,7 +96,7 @@ class HostConnections:
         memories: the number of memories in the run.
         users: how many local processes reach each memory. Memories without any are left out.
         of: the connections of each local process.
-        links: the links to other hosts' memories, over TCP or Ray channels.
+        links: the links to other hosts' memories, over TCP or Ray.
         ports: the port of each process that uses the RDMA device.
         effects: the numbered operations on shared memory, if a traced run gives the path of their ``counter``.
     """
@@ -121,7 +121,7 @@ class HostConnections:
         self._network = network
         self._agenda = agenda
         self._arena_of: dict[int, Arena] = {}
-        self._over_verbs: list[VerbsConnection] = []
+        self._over_verbs: dict[MonitoredConnection, int] = {}  # each with its memory
         self._preparation = Preparation()
 
     def add(self, memories: Sequence[int], transport: str, connect: Connect, is_early: bool = False) -> None:
@@ -164,7 +164,7 @@ class HostConnections:
         self._arena_of.update(dict.fromkeys(memories, arena))
         self.add(memories, ShmConnection.transport, connect)
 
-    def add_link(self, memories: Sequence[int], end: FrameEnd, descriptor: int | None = None) -> SharedLink:
+    def add_link(self, memories: Sequence[int], end: FrameEnd, descriptor: int) -> SharedLink:
         """Reach the memories of another host through one carrier."""
         link = SharedLink(end, self._agenda.wake, descriptor)
         self.links.append(link)
@@ -179,7 +179,7 @@ class HostConnections:
     def add_verbs(self, memory: int, agent: str, secret_of: Callable[[int], str]) -> None:
         """Give each local user its own queue pairs to a memory, whose agent listens at ``agent``."""
         # Imported late, because pyverbs is optional.
-        from rayrdma.transports.verbs.connection import VerbsConnection
+        from rayrdma.actors.laboratory.verbs_connection import MonitoredConnection
         from rayrdma.transports.verbs.lines import Port
 
         regions = self.layout.regions(memory)
@@ -188,13 +188,13 @@ class HostConnections:
         def connect(memory: int, process: int) -> Connection:
             if process not in self.ports:
                 self.ports[process] = Port(shared_device())
-            rank = users.index(process)
-            connection = VerbsConnection(self.ports[process], agent, secret_of(process), regions, rank, len(users))
+            port, rank = self.ports[process], users.index(process)
+            connection = MonitoredConnection(port, agent, secret_of(process), regions, rank, len(users))
             connection.open(LINK_TIMEOUT_S)
-            self._over_verbs.append(connection)
+            self._over_verbs[connection] = memory
             return connection
 
-        self.add([memory], VerbsConnection.transport, connect, is_early=True)  # a handshake would block a turn
+        self.add([memory], MonitoredConnection.transport, connect, is_early=True)  # a handshake would block a turn
 
     def fans(self) -> dict[str, Any]:
         """Return a *fan* for each region, which writes a register on all memories in one call, or else nothing.
@@ -226,7 +226,7 @@ class HostConnections:
             self.effects.start(instance)
         for connection in self._all():
             connection.start(instance)
-        self._preparation.wait(self._over_verbs)
+        self._preparation.wait([*self._over_verbs])
 
     def exchange(self) -> None:
         """Hand out the replies that have arrived over links, and send the queued requests."""
@@ -245,6 +245,10 @@ class HostConnections:
     def unanswered(self) -> dict[int, int]:
         """Return the number of each batch in flight, by the first memory that this host reaches through its link."""
         return {memories[0]: link.batch for link, memories in self._memories_of.items() if link.is_waiting}
+
+    def device_failures(self) -> dict[int, str]:
+        """Return the memories that have left an operation without a response because a device failed, and why."""
+        return {memory: why for connection, memory in self._over_verbs.items() if (why := connection.failure)}
 
     def refused(self, process: int) -> int:
         """Return how many operations of a process the memories' RDMA devices have rejected so far."""

@@ -51,6 +51,8 @@ SOFTWARE_DEVICE_SLOWDOWN = 10
 """The heartbeat period's multiplier with a software RDMA device, whose operations need the CPU too."""
 REMOTE_SLOWDOWN = 5
 """The heartbeat period's multiplier if the hosts are on several nodes."""
+RAY_SLOWDOWN = 10
+"""The heartbeat period's multiplier if any link of the run uses Ray's calls, which cost far more CPU time."""
 CLOSE_TIMEOUT_S = 1.0
 
 
@@ -92,10 +94,11 @@ class ProcessGroup:
         self._has_run_its_duration = False
         self._resources.callback(self.connections.close)
         self._key = new_key()
+        self._beats_over_ray = False
         self._inboxes: dict[str, Inbox] = {}
         self._outboxes: dict[str, Outbox] = {}
         for purpose in wiring.purposes:
-            inbox = Inbox(wiring.inbox_endpoint(ids[0], purpose, address), self._key)
+            inbox = self._create_inbox(purpose, wiring.inbox_endpoint(ids[0], purpose, address))
             self._inboxes[purpose] = self._resources.enter_context(closing(inbox))
         self._signers = {id: Signer(id) for id in ids}
         self._views = {id: OmegaView(self._count_alive) for id in ids}
@@ -117,6 +120,12 @@ class ProcessGroup:
 
     # Set-up
 
+    def _create_inbox(self, purpose: str, endpoint: str) -> Inbox:
+        return Inbox(endpoint, self._key)
+
+    def _create_outbox(self, purpose: str, addresses: Mapping[int, str]) -> Outbox:
+        return Outbox(self._ids[0], addresses, self._key, may_lose=purpose == BEATS)
+
     def as_peer(self) -> Peer:
         """Return what the other hosts need to know about this one."""
         addresses = {purpose: inbox.address for purpose, inbox in self._inboxes.items()}
@@ -134,7 +143,7 @@ class ProcessGroup:
             admit({peer.id: peer.addresses[MESSAGES] for peer in peers})
         for purpose in self._inboxes:
             addresses = {peer.id: peer.addresses[purpose] for peer in peers if peer.id != host}
-            outbox = Outbox(host, addresses, self._key, may_lose=purpose == BEATS)
+            outbox = self._create_outbox(purpose, addresses)
             self._outboxes[purpose] = self._resources.enter_context(closing(outbox))
         self._channel = HostChannel(self._inboxes[MESSAGES], self._outboxes[MESSAGES])
         self._host_of = {process: peer.id for peer in peers for process in peer.members}
@@ -148,7 +157,9 @@ class ProcessGroup:
         hosts = [peer.members for peer in peers]
         board = HostBoard(hosts, own, self._faults.running, self._inboxes[BEATS], self._outboxes[BEATS])
         period = HEARTBEAT_PERIOD_S
-        if self.connections.ports and has_software_device():
+        if self._beats_over_ray:
+            period *= RAY_SLOWDOWN
+        elif self.connections.ports and has_software_device():
             period *= SOFTWARE_DEVICE_SLOWDOWN
         elif self._wiring.tcp:
             period *= REMOTE_SLOWDOWN

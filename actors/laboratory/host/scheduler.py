@@ -19,7 +19,7 @@ from rayrdma.model.shared_state import SharedState
 FLUSH_INTERVAL_S = 0.002
 """How long outgoing messages and operations wait for those of further turns."""
 MAX_IDLE_SPINS = 2000
-"""How often an idle host polls a Ray channel or an RDMA device before it sleeps between polls."""
+"""How often an idle host polls an RDMA device before it sleeps between polls."""
 POLL_INTERVAL_S = 0.001
 """The shortest sleep that ``poll`` offers. The host spins for a timer that is due in less than half of it."""
 WAKE_UP_S = 0.00005
@@ -270,7 +270,7 @@ class Scheduler:
         due = min(deadline, self._agenda.next_timer, self.router.next_release)
         seconds = due - monotonic()
         descriptors = [link.descriptor for link in self._connections.links if link.is_waiting]
-        must_poll = bool(self._awaiting_device) or None in descriptors
+        must_poll = bool(self._awaiting_device)
         self._idle_spins += 1
         if self._prefers_sleep and seconds <= WAKE_UP_S:
             return None
@@ -284,7 +284,7 @@ class Scheduler:
                 descriptors.append(alarm)
             else:
                 seconds -= POLL_INTERVAL_S / 2  # `poll` rounds up, and a timer should not be late
-        self._sleep(min(seconds, longest), [each for each in descriptors if each is not None])
+        self._sleep(min(seconds, longest), descriptors)
 
     def _sleep(self, seconds: float, descriptors: list[int]) -> None:
         queues = [self._connections.ports[id].completions for id in self._awaiting_device]

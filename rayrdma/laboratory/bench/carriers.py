@@ -1,4 +1,4 @@
-"""Measure communication costs on Ray: channels, actor calls, messages, direct calls, and failover."""
+"""Measure communication costs on Ray: memory writes, actor calls, messages, direct calls, and failover."""
 
 from __future__ import annotations
 
@@ -21,18 +21,16 @@ FAILOVER_RUNS = 2
 
 
 def carriers(decision: Figure, samples: int = SAMPLES) -> list[Figure]:
-    """Measure round trips over Ray channels, actor calls and messages.
+    """Measure the round trips of writes over ray-channel, actor calls and messages.
 
     ``decision`` is the time of a consensus decision, which is compared with a majority round of actor calls.
     """
     times = time_round_trips(samples)
-    bare = figure("Ray channel, bare round trip", times.bare_channel)
     call = figure("Ray actor call", times.actor_call)
     majority = figure("majority round of three Ray actor calls", times.majority_of_calls)
     return [
-        bare,
-        against(figure("ray-channel write, 64 bytes, one memory", times.channel_write), bare.name, bare),
         call,
+        against(figure("ray-channel write, 64 bytes, one memory", times.channel_write), call.name, call),
         against(figure("message there and back (ZeroMQ)", times.message), call.name, call),
         majority,
         against(decision, majority.name, majority, faster=True),

@@ -23,7 +23,7 @@ from rayrdma.model.regions import Region, Value
 from rayrdma.text_files import check_utf8
 
 ENGINES = ("sim", "ray")
-TRANSPORTS = ("auto", "verbs", "shm", "ray-channel")
+TRANSPORTS = ("auto", "verbs", "shm", "tcp", "ray-channel")
 SCHEDULES = ("constant", "jitter", "adversary")
 MAX_PARTIES_PER_RUN = 100_000
 """The maximum number of processes in a run, and also of memories."""

@@ -87,6 +87,7 @@ class Recording:
         transports: the number of (process, memory) pairs that use each transport.
         queue_pairs: the total number of RDMA queue pairs on the processes' devices.
         messages: the name of the transport that carries messages.
+        fallbacks: a line for each transport that did not work.
         machines: for each node, the processes and memories on it, such as "p0" or "m2".
         addresses: the IP address of each node, on Ray.
         files: the digests of the files that Ray's actors have used, if the scenario watches them.
@@ -101,6 +102,7 @@ class Recording:
         pairs = scenario.n * scenario.memories if graph is None else graph.n + sum(map(len, graph.neighbours))
         self.transports: dict[str, int] = {SIMULATED: pairs} if pairs and engine == "sim" else {}
         self.queue_pairs = 0
+        self.fallbacks: list[str] = []
         self.messages = SIMULATED if engine == "sim" else ""
         self.machines: Sequence[Sequence[str]] = scenario.placement(scenario.machines or 1).parties()
         self.addresses: Sequence[str] = ()
@@ -195,6 +197,7 @@ class Recording:
             transports=self.transports,
             queue_pairs=self.queue_pairs,
             messages=self.messages,
+            fallbacks=self.fallbacks,
             processes=scenario.n,
             clients=scenario.protocol.clients,
             machines={f"node{number}": list(parties) for number, parties in enumerate(self.machines)}

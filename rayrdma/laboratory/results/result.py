@@ -112,7 +112,8 @@ class Result(msgspec.Struct, frozen=True):
 
     Attributes:
         transports: the number of (process, memory) pairs that used each transport.
-        messages: the name of the transport that carried messages.
+        messages: the names of the transports that carried messages.
+        fallbacks: one line for each transport that did not work, with its replacement, the cause and the remedy.
         clients: how many of the processes are clients, which only send requests. They are the last processes.
         machines: maps each node ("node0") to the processes and memories on it. Empty if there is only one node.
         needed: the nodes whose loss would exceed the protocol's fault tolerance.
@@ -196,6 +197,7 @@ class Result(msgspec.Struct, frozen=True):
     samples: dict[str, Samples] = {}
     metrics: dict[str, float | None] = {}
     links: str = ""
+    fallbacks: list[str] = []
 
     @property
     def exit_code(self) -> int:

@@ -90,6 +90,8 @@ def _result_rows(result: Result) -> Iterator[tuple[str, str]]:
     if result.queue_pairs:
         carriers.append(f"{result.queue_pairs} queue pairs")
     yield "transports", f"{', '.join(carriers)}; messages {result.messages}"
+    for fallback in result.fallbacks:
+        yield "fell back", fallback
     yield from _check_rows(result)
     if result.folder is not None:
         yield "folder", full_path(result.folder)

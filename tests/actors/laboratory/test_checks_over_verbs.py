@@ -2,21 +2,23 @@
 
 from types import SimpleNamespace
 
-from rayrdma import Experiment
+from rayrdma import Experiment, ScalingConfig
 from rayrdma.actors.laboratory.coordinator_actor import CoordinatorHost
-from rayrdma.actors.laboratory.memory_backends import choose_memory_transport
 from rayrdma.actors.laboratory.observing import RoundRecord, observe
 from rayrdma.actors.laboratory.reports import InstanceReport
+from rayrdma.actors.laboratory.transport_plan import _why_avoid_verbs
 from rayrdma.actors.laboratory.wiring import Wiring
 from rayrdma.laboratory.results.recording import Recording
 from tests.laboratory.checks.cases import SpinLock
 
 
 def test_own_checks_keep_auto_from_choosing_verbs():
-    actor = SimpleNamespace(host="here", no_device="")
-    choices = ("auto", False), ("auto", True), ("verbs", True)
-    chosen = [choose_memory_transport(wanted, actor, [actor], "here", False, own) for wanted, own in choices]
-    assert chosen == ["verbs", "shm", "verbs"]
+    assert _why_avoid_verbs(Experiment(SpinLock).scenario()) == "the protocol's checks need a trace"
+
+
+def test_auto_avoids_verbs_for_more_processes_than_a_memory_supports():
+    scenarios = (Experiment("disk-paxos", scaling=ScalingConfig(n)).scenario() for n in (256, 257))
+    assert [*map(_why_avoid_verbs, scenarios)] == ["", "more than 256 processes reach one memory"]
 
 
 def test_the_result_says_that_the_order_is_unknown():

@@ -80,7 +80,7 @@ def test_a_memory_that_answers_by_itself_can_crash_right_after_an_operation(on_r
 @pytest.mark.slow
 def test_a_memory_that_nobody_asks_can_not_crash_at_an_operation(on_ray: str) -> None:
     faults = [Crash(memory=0, at=After("write", 1))]
-    with pytest.raises(UsageError, match=r"use --transport ray-channel$"):
+    with pytest.raises(UsageError, match=r"use --transport tcp or ray-channel$"):
         Experiment(ProtectedMemoryPaxos, faults=faults, run=RunConfig("ray", "shm")).run()
 
 

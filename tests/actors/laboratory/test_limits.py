@@ -49,7 +49,7 @@ def test_the_limit_can_be_raised(on_ray: str, transport: str) -> None:
     ("transport", "message"),
     [
         ("shm", r"^a memory needs \d+ bytes in /dev/shm/rayrdma-\w+, where \d+ are free; .* or lower register_bytes"),
-        ("ray-channel", r"^the channels to 3 memories need \d+ bytes of Ray's object store, which has \d+; lower reg"),
+        ("ray-channel", r"^a memory needs \d+ bytes in /dev/shm/rayrdma-\w+/\w+, where \d+ are free; .* or lower reg"),
     ],
     ids=["shm", "ray-channel"],
 )

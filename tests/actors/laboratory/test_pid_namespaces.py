@@ -41,7 +41,7 @@ def ray(monkeypatch: pytest.MonkeyPatch) -> Mock:
 def run_with_processes(*locations: dict[str, Any]) -> Participants:
     """Return a run with an actor for each location, which is that of this process unless it says otherwise."""
     run = Participants(Wiring.of(Experiment("paxos").scenario()), ["node"])
-    here = participant_actor.ParticipantHost().whereabouts()
+    here = participant_actor.ParticipantHost().whereabouts([participant_actor.ray.get_runtime_context().get_node_id()])
     run.processes = [Participant(Mock(), [id], **here | location) for id, location in enumerate(locations)]
     return run
 
@@ -73,7 +73,8 @@ def test_the_end_of_a_run_neither_resumes_nor_awaits_a_bystander(
 def test_a_failure_detector_gets_only_the_pids_of_its_namespace(ray: Mock, monkeypatch: pytest.MonkeyPatch) -> None:
     run = run_with_processes({"pid": 10}, {"pid": 11} | OTHER_CONTAINER, {"pid": 12})
     monkeypatch.setattr(run, "_start_actors", lambda: None)
-    monkeypatch.setattr(run, "_open_memories", list)
+    monkeypatch.setattr(run, "_plan_transports", Mock)
+    monkeypatch.setattr(run, "_open_memories", lambda plan: {})
     monkeypatch.setattr(participants, "get_setup_results", lambda *_: [])
     run.set_up()
     pids = [party.actor.connect.remote.call_args.args[-1] for party in run.processes]

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 
 import pytest
 
 from .arms import EVERY, Arm, SimulatedArm
+from .party import MEMORIES
 
 
 @pytest.fixture(scope="package")
@@ -20,14 +22,14 @@ def open_arm(request: pytest.FixtureRequest) -> Iterator[Callable[[str], Arm]]:
             if name == SimulatedArm.name:
                 return SimulatedArm()
             if name not in arms:
-                arms[name] = _open(name, request)
+                arms[name] = _open(name, request, stack)
                 stack.callback(arms[name].close)
             return arms[name]
 
         yield open_it
 
 
-def _open(name: str, request: pytest.FixtureRequest) -> Arm:
+def _open(name: str, request: pytest.FixtureRequest, stack: ExitStack) -> Arm:
     if name == "shm":
         from .shm_arm import ShmArm  # compiled kernels, and Ray, are loaded only for the tests that need them
 
@@ -40,10 +42,17 @@ def _open(name: str, request: pytest.FixtureRequest) -> Arm:
         from .verbs_arm import FlagsArm, VerbsArm
 
         return VerbsArm() if name == VerbsArm.name else FlagsArm()
+    from rayrdma.actors.ray_support.cluster import ray_session
+    from rayrdma.actors.ray_support.nodes import first_nodes, this_node_id
+
     from .ray_arm import RayArm
 
-    request.getfixturevalue("shared_ray")
-    return RayArm()
+    if not os.environ.get("PARITY_ACROSS_NODES"):
+        request.getfixturevalue("shared_ray")
+        return RayArm([this_node_id()])
+    # The parties share the ledger with the test, so they stay on its node. The memories are on the others.
+    stack.enter_context(ray_session())
+    return RayArm(first_nodes(1 + MEMORIES)[1:])
 
 
 @pytest.fixture(params=EVERY)

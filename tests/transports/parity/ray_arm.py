@@ -1,4 +1,4 @@
-"""The arm over Ray: every party and every memory is an actor, joined by channels."""
+"""The arm over Ray: every party and every memory is an actor, joined by Ray's calls."""
 
 from __future__ import annotations
 
@@ -6,20 +6,17 @@ import os
 import signal
 import tempfile
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from itertools import count
 from typing import Any
 
 import ray
+from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from rayrdma.transports.ray_channel import (
-    ChannelEnd,
-    ChannelServer,
-    make_channel,
-    this_actor,
-    unlink_semaphores,
-)
+from rayrdma.actors.ray_support.nodes import run_on_nodes, this_node_id
+from rayrdma.transports.ray_channel import RayEnd, RayServer, sender
 from rayrdma.transports.shm import Segment
-from rayrdma.transports.wire_format import FrameConnection, frame_bytes
+from rayrdma.transports.wire_format import FrameConnection
 
 from .live import SECONDS, LiveArm, LiveWorker, open_ledger, state, stop, until
 from .party import MEMORIES, PROCESSES, REGIONS, Party
@@ -32,18 +29,14 @@ class _Memory:
     def __init__(self) -> None:
         with tempfile.TemporaryDirectory(prefix="parity-", dir="/dev/shm") as folder:
             self._segment = Segment.create(f"{folder}/memory", PROCESSES, REGIONS)
-        self._servers: list[ChannelServer] = []
+        # A party that replaces a dead one gets a link of its own.
+        self._server = RayServer(lambda link: serve(self._segment, link % PROCESSES))
 
-    def where(self) -> tuple[int, str]:
-        return os.getpid(), ray.get_runtime_context().get_node_id()
+    def pid(self) -> int:
+        return os.getpid()
 
-    def accept(self, process: int, requests: Any, reader: Any, node: str) -> Any:
-        replies = make_channel(reader, node, frame_bytes(REGIONS))
-        self._servers.append(ChannelServer(serve(self._segment, process), process, requests, replies))
-        return replies
-
-    def forget(self) -> None:
-        unlink_semaphores()
+    def execute(self, link: int, frame: bytes) -> bytes | None:
+        return self._server.apply(link, frame)
 
     def reset(self, instance: int) -> None:
         self._segment.reset(instance)
@@ -59,20 +52,12 @@ class _Party:
         self._process = process
         self._ledger = ledger
 
-    def where(self) -> tuple[int, str]:
-        return os.getpid(), ray.get_runtime_context().get_node_id()
+    def pid(self) -> int:
+        return os.getpid()
 
-    def connect(self, memories: list[Any], instance: int) -> None:
-        here = ray.get_runtime_context().get_node_id()
-        ends = []
-        for memory in memories:
-            _, there = ray.get(memory.where.remote())
-            requests = make_channel(memory, there, frame_bytes(REGIONS))
-            end = ChannelEnd(requests, ray.get(memory.accept.remote(self._process, requests, this_actor(), here)))
-            end.greet()
-            ends.append(end)
-        unlink_semaphores()
-        ray.get([memory.forget.remote() for memory in memories])
+    def connect(self, memories: list[Any], life: int, instance: int) -> None:
+        ray.get([memory.pid.remote() for memory in memories])  # Ray connects at the first call
+        ends = [RayEnd(sender(memory.execute, life * PROCESSES + self._process)) for memory in memories]
         connections = [FrameConnection(end, REGIONS, instance) for end in ends]
         self._party = Party(self._process, connections, open_ledger(self._ledger))
 
@@ -88,13 +73,30 @@ MemoryActor = ray.remote(num_cpus=0, max_restarts=0, max_task_retries=0, max_con
 PartyActor = ray.remote(num_cpus=0, max_restarts=0, max_task_retries=0)(_Party)
 
 
+def _on(node: str, actor_class: Any) -> Any:
+    return actor_class.options(scheduling_strategy=NodeAffinitySchedulingStrategy(node, soft=False))
+
+
+def _resume(pid: int) -> None:
+    os.kill(pid, signal.SIGCONT)
+
+
+def _kill(pid: int) -> None:
+    os.kill(pid, signal.SIGKILL)
+    _await_death(pid)
+
+
+def _await_death(pid: int) -> None:
+    until(lambda: state(pid) == "Z", f"the death of {pid}")
+
+
 class RayWorker(LiveWorker):
     """An actor."""
 
     def __init__(self, arm: RayArm, process: int) -> None:
-        self.actor = PartyActor.remote(process, arm.ledger_path)
-        self.pid, _ = ray.get(self.actor.where.remote())
-        ray.get(self.actor.connect.remote(arm.memories, arm.instance))
+        self.actor = _on(this_node_id(), PartyActor).remote(process, arm.ledger_path)
+        self.pid = ray.get(self.actor.pid.remote())
+        ray.get(self.actor.connect.remote(arm.memories, next(arm.lives), arm.instance))
         self._answer: Any = None
 
     def begin(self, function: Callable[..., Any], *arguments: Any) -> None:
@@ -115,12 +117,14 @@ class RayWorker(LiveWorker):
 
 
 class RayArm(LiveArm):
-    """Actors for all."""
+    """Actors for all. The memories take turns among ``nodes``."""
 
     name = "ray-channel"
 
-    def __init__(self) -> None:
+    def __init__(self, nodes: Sequence[str]) -> None:
         super().__init__()
+        self._nodes = [nodes[memory % len(nodes)] for memory in range(MEMORIES)]
+        self.lives = count()
         self.memories: list[Any] = []
         self.pids: list[int] = []
         self._crashed: set[int] = set()
@@ -133,28 +137,34 @@ class RayArm(LiveArm):
 
     def stop_memory(self, memory: int) -> None:
         """Returns when it has stopped."""
-        stop(self.pids[memory])
+        self._beside(memory, stop)
 
     def resume_memory(self, memory: int) -> None:
         """Go on."""
-        os.kill(self.pids[memory], signal.SIGCONT)
+        self._beside(memory, _resume)
 
     def kill_memory(self, memory: int) -> None:
         """Its process with it."""
-        pid = self.pids[memory]
-        os.kill(pid, signal.SIGKILL)
-        until(lambda: state(pid) == "Z", f"the death of memory {memory}")
+        self._crashed.add(memory)
+        self._beside(memory, _kill)
+
+    def _beside(self, memory: int, function: Callable[[int], None]) -> None:
+        """Call a function with a memory's PID, which is valid only on its node."""
+        if self._nodes[memory] == this_node_id():
+            function(self.pids[memory])
+        else:
+            run_on_nodes([self._nodes[memory]], function, self.pids[memory])
 
     def close(self) -> None:
         super().close()
-        for actor, pid in zip(self.memories, self.pids, strict=True):
+        for memory, actor in enumerate(self.memories):
             ray.kill(actor)
-            until(lambda pid=pid: state(pid) == "Z", "the end of a memory")  # type: ignore[misc]
+            self._beside(memory, _await_death)
 
     def _add_memory(self) -> None:
-        actor = MemoryActor.remote()
+        actor = _on(self._nodes[len(self.memories)], MemoryActor).remote()
         self.memories.append(actor)
-        self.pids.append(ray.get(actor.where.remote())[0])
+        self.pids.append(ray.get(actor.pid.remote()))
 
     def _make_worker(self, process: int) -> RayWorker:
         return RayWorker(self, process)
@@ -165,7 +175,7 @@ class RayArm(LiveArm):
 
     def _revive_memories(self) -> None:
         """New actors for memories, and for all who were connected to the old ones."""
-        if not self._crashed and all(state(pid) != "Z" for pid in self.pids):
+        if not self._crashed:
             return
         for worker in self._workers.values():
             if worker.alive:

@@ -98,4 +98,4 @@ def test_pairs_that_differ_work_in_one_run(clean: None, monkeypatch: pytest.Monk
     monkeypatch.setattr("rayrdma.actors.laboratory.coordinator.CoordinatorActor", some_without_device())
     result = Experiment("disk-paxos", run=RunConfig("ray", "auto", rounds=5, timeout=TIMEOUT)).run()
     assert (result.verdict, result.rounds) == ("decided", 5), result.reason
-    assert result.transports == {"verbs": 4, "ray-channel": 2, "shm": 3}
+    assert result.transports == {"verbs": 4, "tcp": 2, "shm": 3}
