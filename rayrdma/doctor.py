@@ -1,4 +1,4 @@
-"""`rayrdma doctor`: check which features work on this host, and explain why the others do not."""
+"""`rayrdma doctor`: check which features work on this host and its cluster, and explain why the others do not."""
 
 from __future__ import annotations
 
@@ -7,7 +7,9 @@ import os
 import resource
 import shutil
 import tempfile
+from itertools import combinations_with_replacement
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import msgspec
 from rich.console import Console
@@ -16,6 +18,10 @@ from rich.text import Text
 from rayrdma.installed import versions
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.transports.shared_space import space_in
+
+if TYPE_CHECKING:
+    from rayrdma.actors.laboratory.cluster_survey import PairChoice
+    from rayrdma.actors.laboratory.transport_choice import Rejection
 
 _TRIAL_REGISTRATION_BYTES = 1 << 20
 """The size of a trial RDMA memory registration, in bytes.
@@ -32,9 +38,13 @@ class Finding(msgspec.Struct, frozen=True):
     why: str
 
 
-def examine() -> list[Finding]:
-    """Run all environment checks and return their results. The checks leave no files or processes behind."""
-    return [_python(), _ray(), _shm(), _ray_channel(), _verbs(), _actors(), _free_space(), _files()]
+def examine(address: str | None = None) -> list[Finding]:
+    """Check this host, and the cluster at ``address`` or RAY_ADDRESS. The checks leave no files or processes behind."""
+    findings = [_python(), _shm(), _verbs(), _actors(), _free_space(), _files()]
+    if importlib.util.find_spec("ray") is None:
+        return [*findings, Finding("ray", False, "not installed: pip install 'ray[default]'")]
+    address = address or os.environ.get("RAY_ADDRESS")
+    return [*findings, *(_cluster(address) if address else _private_ray())]
 
 
 def _python() -> Finding:
@@ -42,24 +52,47 @@ def _python() -> Finding:
     return Finding("versions", True, ", ".join(f"{name} {version}" for name, version in found.items()))
 
 
-def _ray() -> Finding:
-    address = os.environ.get("RAY_ADDRESS")
-    if importlib.util.find_spec("ray") is None:
-        return Finding("ray", False, "not installed: pip install 'ray[default]'")
-    if not address:
-        return Finding("ray", True, "RAY_ADDRESS is not set: a run starts its own Ray")
-    from rayrdma.actors.ray_support.cluster import check_listening
+def _private_ray() -> list[Finding]:
+    from rayrdma.actors.laboratory.cluster_survey import survey_this_host  # imported late: imports Ray
+
+    return [
+        Finding("ray", True, "neither --address nor RAY_ADDRESS is set: a run starts its own Ray"),
+        _pair("runs on this host", survey_this_host()),
+    ]
+
+
+def _cluster(address: str) -> list[Finding]:
+    from rayrdma.actors.laboratory.cluster_survey import survey_cluster
 
     try:
-        check_listening(address)
-    except OSError as error:
-        return Finding("ray", False, f"RAY_ADDRESS names {address}, which is not reachable: {error}")
-    return Finding("ray", True, f"RAY_ADDRESS names {address}, which runs will connect to")
+        nodes, pairs = survey_cluster(address)
+    except RayrdmaError as error:
+        return [Finding("ray", False, str(error))]
+    listed = ", ".join(f"{name} ({ip})" for name, ip in nodes.items())
+    findings = [Finding("ray", True, f"a run at {address} would use {listed}, with these transports")]
+    for one, other in combinations_with_replacement(nodes, 2):
+        there, back = pairs[one, other], pairs[other, one]
+        if [each.transport for each in there] == [each.transport for each in back]:
+            findings.append(_pair(f"{one} - {other}", there))
+        else:
+            findings += [_pair(f"{one} -> {other}", there), _pair(f"{other} -> {one}", back)]
+    return findings
+
+
+def _pair(what: str, choice: PairChoice) -> Finding:
+    """Describe the transports of two nodes. They pass unless a faster one has failed."""
+    # If TCP fails, it does so for both kinds of traffic, so each cause appears once.
+    rejections: dict[str, Rejection] = {}
+    for rejection in (*choice.memories.rejections, *choice.messages.rejections):
+        rejections.setdefault(rejection.why, rejection)
+    reasons = "".join(f"; not {each.transport} ({why})" for why, each in rejections.items())
+    why = f"{choice.memories.transport}, messages by {choice.messages.transport}{reasons}"
+    return Finding(what, not any(each.failed for each in rejections.values()), why)
 
 
 def _shm() -> Finding:
     if not Path("/dev/shm").is_dir():
-        return Finding("transport shm", False, "/dev/shm does not exist; use --transport ray-channel")
+        return Finding("transport shm", False, "/dev/shm does not exist; live runs need it")
     directory = tempfile.mkdtemp(prefix="rayrdma-", dir="/dev/shm")
     try:
         from rayrdma.model.permissions import everyone
@@ -73,14 +106,6 @@ def _shm() -> Finding:
     finally:
         shutil.rmtree(directory, ignore_errors=True)
     return Finding("transport shm", True, "a segment was created, mapped and removed")
-
-
-def _ray_channel() -> Finding:
-    try:
-        from rayrdma.transports.ray_channel import CHANNEL
-    except ImportError as error:
-        return Finding("transport ray-channel", False, f"this Ray version has no compatible channel API: {error}")
-    return Finding("transport ray-channel", True, f"{CHANNEL}: channels within a node, tcp between nodes")
 
 
 def _verbs() -> Finding:

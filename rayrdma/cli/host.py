@@ -82,8 +82,11 @@ def _on_private_ray() -> Iterator[None]:
             os.environ["RAY_ADDRESS"] = address
 
 
-def doctor(as_json: AsJson = False) -> int:
-    """Check which features work on this host, and explain those that do not."""
-    findings = examine()
+def doctor(
+    address: Annotated[str | None, typer.Option(help="The Ray cluster to test; by default, RAY_ADDRESS.")] = None,
+    as_json: AsJson = False,
+) -> int:
+    """Check which features work on this host, and which transport each pair of nodes would use."""
+    findings = examine(address)
     print_command_result(findings, as_json, show_findings)
     return 0
