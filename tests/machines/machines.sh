@@ -6,6 +6,7 @@
 #
 #   machines.sh up N            machines 0 to N-1; 0 is the head. CPUS=1 STORE_MB=200 SHM_MB=1024 RAY_ARGS="..." change them
 #                               With BARE=1 they have no Ray until they join.
+#                               With FIREWALL=drop or FIREWALL=reject they let only Ray's ports in.
 #   machines.sh exec I CMD...   run CMD on machine I, in this folder (RAY_ADDRESS is set there)
 #   machines.sh cut I [J...]    drop everything between I and the others (or J...); `cut-out` / `cut-in`: one way
 #   machines.sh heal [I]        end the cuts (of I)
@@ -47,6 +48,16 @@ wire() {  # plug I into the switch
     plug "$1"
     ip -n "$(ns "$1")" link set lo up
 }
+firewall() {  # I; it allows the GCS, the ports that `join` fixes, the dashboard and its agent, and Ray's workers
+    ip netns exec "$(ns "$1")" nft -f - <<EOF
+table inet firewall {
+    chain input {
+        type filter hook input priority 0;
+        iifname != "lo" tcp flags & (syn | ack) == syn tcp dport != { 6379-6383, 8265, 52365, 10001-19999 } $FIREWALL
+    }
+}
+EOF
+}
 boot() {  # the machine itself: its first process holds the namespaces, and all ends with it
     local i=$1
     mkdir -p /tmp/ray
@@ -66,6 +77,8 @@ join() {  # I ARGS...
     local i=$1; shift
     local what=(--address "$HEAD")
     [ "$i" = 0 ] && what=(--head --port 6379 --dashboard-host "$(ip_of 0)")
+    [ -z "${FIREWALL:-}" ] ||
+        what+=(--node-manager-port 6380 --object-manager-port 6381 --runtime-env-agent-port 6382 --dashboard-agent-grpc-port 6383)
     # Linux can share the CPU by session. With one each, a busy machine does not starve the others.
     # shellcheck disable=SC2086
     setsid --wait nsenter -t "$(cat "$STATE/$i")" --net --mount --pid --uts -- env -u RAY_ADDRESS TMPDIR=/tmp/ray ray start "${what[@]}" \
@@ -108,6 +121,7 @@ up)
     ip -n "$(ns switch)" link add br0 type bridge
     ip -n "$(ns switch)" link set br0 up
     for i in $(seq 0 $((${1:?how many?} - 1))); do ip netns add "$(ns "$i")"; wire "$i"; boot "$i"; done
+    [ -z "${FIREWALL:-}" ] || for i in $(all); do firewall "$i"; done
     [ -z "${BARE:-}" ] || exit 0
     for i in $(all); do join "$i"; done
     echo "$(all | wc -l) machines, Ray at $HEAD, dashboard http://$HEAD_HOST:8265 (reach both from within: $0 exec 0 ...)" ;;
