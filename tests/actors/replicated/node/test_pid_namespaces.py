@@ -17,7 +17,8 @@ from rayrdma.model.errors import EnvironmentProblem
 from tests.actors import heads
 from tests.cli.command import environment
 
-CONTAINER = "unshare", "--pid", "--fork", "--mount-proc", "--kill-child"
+CONTAINER = "unshare", "--pid", "--fork", "--mount-proc", "--kill-child", "setsid"
+"""Linux shares the CPU by session. Without one of its own, a node may time out in its start on a busy host."""
 PROGRAM = f"""
 import subprocess, sys
 import ray, rayrdma
