@@ -43,6 +43,8 @@ def examine(address: str | None = None) -> list[Finding]:
     findings = [_python(), _shm(), _verbs(), _actors(), _free_space(), _files()]
     if importlib.util.find_spec("ray") is None:
         return [*findings, Finding("ray", False, "not installed: pip install 'ray[default]'")]
+    if not Path("/dev/shm").is_dir():  # as on macOS, where the modules that test transports cannot be imported
+        return [*findings, Finding("ray", False, "live runs need Linux and /dev/shm; run rayrdma doctor on a node")]
     address = address or os.environ.get("RAY_ADDRESS")
     return [*findings, *(_cluster(address) if address else _private_ray())]
 
@@ -92,7 +94,7 @@ def _pair(what: str, choice: PairChoice) -> Finding:
 
 def _shm() -> Finding:
     if not Path("/dev/shm").is_dir():
-        return Finding("transport shm", False, "/dev/shm does not exist; live runs need it")
+        return Finding("transport shm", False, "/dev/shm does not exist")
     directory = tempfile.mkdtemp(prefix="rayrdma-", dir="/dev/shm")
     try:
         from rayrdma.model.permissions import everyone

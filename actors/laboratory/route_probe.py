@@ -124,7 +124,7 @@ def survey(sites: Sequence[Site], call: CallProbes, with_verbs: bool) -> dict[tu
     testers = min(len(sites), MAX_PROCESSES)
     has_verbs = {site: with_verbs and not site.no_device for site in sites}
     targets = call("open_probe", {site: (testers, has_verbs[site]) for site in sites})
-    routes = {}
+    routes: dict[tuple[Site, Site], Route] = {}
     for first in range(0, len(sites), testers):  # a memory has only so many process ids
         group = sites[first : first + testers]
         calls = {site: (tester, testers, targets, has_verbs[site]) for tester, site in enumerate(group)}
