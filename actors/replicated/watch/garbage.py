@@ -1,4 +1,4 @@
-"""Notices that a call has ended, and may have left a finalizer to the garbage collector (rule E7 in `executor`).
+"""Notices that a command may have left a finalizer to the garbage collector (rule E7 in `executor`).
 
 That is an object with ``__del__`` or a ``weakref.finalize``, or a suspended generator with a ``finally`` block, in a
 reference cycle. A method forms such a cycle with all its variables if it keeps a caught exception in one. Each replica
@@ -15,12 +15,13 @@ from dis import get_instructions
 from inspect import CO_GENERATOR
 from itertools import pairwise
 from sys import getrefcount
-from types import CodeType, FrameType, GeneratorType
+from types import CodeType, FrameType, FunctionType, GeneratorType
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary, WeakValueDictionary, finalize
 
 from rayrdma.replication.coroutines.event_loop.tasks import Task
-from rayrdma.replication.serde.finalizers import is_users_finalizer
+from rayrdma.replication.coroutines.event_loop.variables import reachable_from
+from rayrdma.replication.serde.finalizers import has_users_finalizer, is_users_finalizer
 
 T = TypeVar("T")
 
@@ -29,16 +30,20 @@ class Garbage:
     """Counts the objects with a finalizer that each call of one class of actors has created and not freed.
 
     Each such object refers to its class or code, so the count is cheap. It is only a sign, because other things do too.
+    A call may have left garbage if its count exceeds what it still holds, which is nothing once it has ended.
 
     Attributes:
         kinds: the classes and the generators' code.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, cls: type) -> None:
+        self._cls = cls
         self.kinds: list[type | CodeType] = []
         self._references = 0
-        self._owners: list[Task | Garbage] = []  # what has run in the command; this object stands for all but tasks
+        self._owner: Task | Garbage | None = None  # what is running; this object stands for all but tasks
+        self._held_before: dict[Task | Garbage, set[int]] = {}  # the ids of the objects, by what has run in the command
         self._balances: WeakKeyDictionary[Task | Garbage, int] = WeakKeyDictionary()
+        self._creators: WeakValueDictionary[int, Task] = WeakValueDictionary()  # by an object's id
         self._older: WeakValueDictionary[int, object] = WeakValueDictionary()  # by id
         self._older_finalizers: dict[int, object] = {}  # a ``finalize`` has no weak references, and keeps nothing alive
 
@@ -71,7 +76,15 @@ class Garbage:
         self._settle()
         loop = asyncio._get_running_loop()
         task = None if loop is None else asyncio.current_task(loop)
-        self._owners.append(task if isinstance(task, Task) else self)
+        owner = self._owner = task if isinstance(task, Task) else self
+        if not isinstance(owner, Task):
+            self._held_before.setdefault(owner, set())
+            return
+        # A task also answers for what it has got from an argument, a queue or a snapshot. Others may free the rest.
+        held, is_complete = self._held_by(owner)
+        is_exact = is_complete and owner not in self._held_before
+        self._balances[owner] = len(held) if is_exact else max(len(held), self._balances.get(owner, 0))
+        self._held_before.setdefault(owner, set()).update(held)
 
     def excuse(self, function: Callable[[], T]) -> T:
         """Call a blocking step. Only the leader runs it, so its garbage is finalized once."""
@@ -83,20 +96,64 @@ class Garbage:
 
     def _settle(self) -> None:
         before, self._references = self._references, sum(map(getrefcount, self.kinds))
-        if self._owners and self._references != before:
-            owner = self._owners[-1]
+        if (owner := self._owner) is not None and self._references != before:
             self._balances[owner] = self._balances.get(owner, 0) + self._references - before
 
-    def end(self) -> bool:
-        """End a command. Return whether a call has ended in it, and has left more references than it found."""
+    def end(self) -> list[Task | Garbage]:
+        """End a command. Return what has run in it, and has let go of an object that may still exist."""
         self._settle()
-        owners, self._owners = self._owners, []
-        balances = [self._balances.pop(each, 0) for each in owners if isinstance(each, Garbage) or each.done()]
-        return max(balances, default=0) > 0
+        owners, self._held_before, self._owner = self._held_before, {}, None
+        suspects: list[Task | Garbage] = [self] if self._balances.pop(self, 0) > 0 else []
+        for owner, before in owners.items():
+            balance = self._balances.get(owner, 0)
+            if isinstance(owner, Task) and balance > 0 and self._count_reachable(owner, before) < balance:
+                suspects.append(owner)
+        return suspects
 
-    def count_pending(self) -> int:
-        """Return how many objects have yet to be finalized, apart from those that existed before they were counted."""
-        return len(set(map(id, _pending(self.kinds))).difference(self._older, self._older_finalizers))
+    def _count_reachable(self, task: Task, before: set[int]) -> int:
+        """Return how many objects a task holds, or has held and has left to their creator, as a child does."""
+        held, _ = self._held_by(task)
+        self._creators.update(dict.fromkeys(held - before, task))
+        creators = {self._creators.get(each, task) for each in before - held} - {task}
+        return len(held.union(*(before & self._held_by(each)[0] for each in creators)))
+
+    def collect(self, suspects: list[Task | Garbage]) -> bool:
+        """Run the finalizers in reference cycles, unless tasks hold all objects. Return whether any has run."""
+        pending = self._pending_ids()
+        tasks = [each for each, count in self._balances.items() if pending and count > 0 and isinstance(each, Task)]
+        held: dict[object, set[int]] = {each: self._held_by(each)[0] for each in tasks}
+        if loose := pending.difference(*held.values()):
+            gc.collect()  # unwatched, because it also finalizes what steps, reads and other actors have left
+        remaining = loose & self._pending_ids() if loose else loose
+        # Otherwise a reference that is no such object would cost a search after each step.
+        for each in filter(self._balances.__contains__, suspects):
+            self._balances[each] = min(self._balances[each], len(held.get(each, ())) + len(remaining))
+        return remaining != loose
+
+    def _held_by(self, task: Task) -> tuple[set[int], bool]:
+        """Return the ids of the counted objects that a task can reach, and whether the search has covered all."""
+        objects, is_complete = reachable_from(task, self._cls)
+        ids = set(map(id, self.kinds))
+        held = {id(each) for each in objects if id(_kind_of(each)) in ids}
+        if id(finalize) in ids:
+            held.update(map(id, filter(has_users_finalizer, objects)))
+        return held, is_complete
+
+    def _pending_ids(self) -> set[int]:
+        """Return the ids of the objects that have yet to be finalized, apart from those older than their count."""
+        pending = [each for each in _pending(self.kinds) if id(each) not in self._older_finalizers]
+        return {id(_finalized_by(each)) for each in pending if id(each) not in self._older}
+
+
+def _kind_of(value: Any) -> object:
+    """Return the class or the code to which a value adds a reference."""
+    kind = type(value)
+    return value.gi_code if kind is GeneratorType else value.__code__ if kind is FunctionType else kind
+
+
+def _finalized_by(value: Any) -> object:
+    """Return the object whose end a ``weakref.finalize`` awaits; any other value itself."""
+    return (value.peek() or [value])[0] if type(value) is finalize else value
 
 
 def _pending(kinds: list[type | CodeType]) -> list[object]:

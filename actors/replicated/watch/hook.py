@@ -28,7 +28,6 @@ from rayrdma.actors.replicated.determinism.callers import PER_PROCESS_WORK, Call
 from rayrdma.actors.replicated.watch.changes import Changes
 from rayrdma.actors.replicated.watch.closed import ClosedCallTests
 from rayrdma.actors.replicated.watch.frames import FrameWatch
-from rayrdma.actors.replicated.watch.garbage import Garbage
 from rayrdma.actors.replicated.watch.known import (
     INPUTS,
     OUTPUT_PACKAGES,
@@ -52,6 +51,7 @@ from rayrdma.actors.replicated.watch.outside_state import (
 )
 from rayrdma.actors.replicated.watch.threads import ThreadWatch
 from rayrdma.actors.replicated.watch.uses import changed_parameters
+from rayrdma.replication.serde.collector import pause_collections, resume_collections
 from rayrdma.replication.state_machine.events import (
     HOOK_REPLACERS,
     OWN_WATCHED_FUNCTIONS,
@@ -147,7 +147,8 @@ class ProfileHook(Hook):
         self._threads: ThreadWatch | None = None  # if the command has handed work to any
         self._inputs: Counter[str] = Counter()
         self._change = ""  # one that was found before the command's end
-        self._verdicts = _Verdicts(object)
+        self._verdicts = _Verdicts(object)  # outside all functions
+        self._has_paused_collections = False
 
     def run(self, cls: type, function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
         """Call a function of an actor under the hook. In a pool, it may call another actor."""
@@ -161,9 +162,19 @@ class ProfileHook(Hook):
         try:
             self._leftovers[verdicts.leftovers] = None
             verdicts.leftovers.begin()
+            if self._has_paused_collections:
+                self._resume_collections()
             return run_with_hook(self, function, args, kwargs)
         finally:
             self._verdicts, self._skipped, self._finished, self._passed = outer
+            # A collection before `undo_changes` would run the function's finalizers on this replica, unnoticed.
+            if verdicts.leftovers.garbage.kinds and self._verdicts.cls is object and gc.isenabled():
+                self._has_paused_collections = True
+                pause_collections()
+
+    def _resume_collections(self) -> None:
+        self._has_paused_collections = False
+        resume_collections()
 
     def on_lost(self) -> None:
         self._flag("loses the profile hook, so that nothing shows what else it does")
@@ -612,22 +623,19 @@ class ProfileHook(Hook):
             return change
         while self._leftovers:
             leftovers = self._leftovers.popitem()[0]
-            if leftovers.garbage.kinds and leftovers.garbage.end():
-                self._collect_garbage(leftovers.garbage)
+            suspects = leftovers.garbage.kinds and leftovers.garbage.end()
+            # Even a pure finalizer may change the state, and a replay would run it later.
+            if suspects and not self._execution.is_replay and leftovers.garbage.collect(suspects):
+                self._flag("leaves a finalizer to the garbage collector")
             change = leftovers.end()
             self._change = self._change or change
+        if self._has_paused_collections:
+            self._resume_collections()
         self._may_store = False
         if self._changes is None and not self._change:
             return ""
         self._frames.clear()
         return self._undo()
-
-    def _collect_garbage(self, garbage: Garbage) -> None:
-        """Run the finalizers that the command may have left in reference cycles, and flag it if any has run."""
-        if not self._execution.is_replay and (pending := garbage.count_pending()):
-            gc.collect()  # unwatched, because it also finalizes what steps, reads and other actors have left
-            if garbage.count_pending() < pending:  # even a pure one may change the state, and a replay runs it later
-                self._flag("leaves a finalizer to the garbage collector")
 
     def _undo(self) -> str:
         changes, earlier = self._changes, self._change

@@ -54,7 +54,7 @@ class Leftovers:
     """The signs in the commands of one class of actors."""
 
     def __init__(self, cls: type) -> None:
-        self._cls, self.garbage = cls, Garbage()
+        self._cls, self.garbage = cls, Garbage(cls)
         self._instances: dict[int, Any] = {}  # the actors that the command has called
         self._newest = -1
         self._definitions: list[ref[Any]] = []

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import math
 import weakref
 from collections.abc import Callable, Iterable, Sequence
@@ -25,6 +26,7 @@ from rayrdma.replication.coroutines.by_id import call_with_id, cancel_by_id, for
 from rayrdma.replication.coroutines.call_table import CallTable
 from rayrdma.replication.coroutines.event_loop.loop import ROUNDING_NS, ReplicatedLoop
 from rayrdma.replication.coroutines.event_loop.tasks import Task
+from rayrdma.replication.coroutines.event_loop.variables import with_finalizers
 from rayrdma.replication.coroutines.image import (
     Image,
     LoopRecord,
@@ -35,9 +37,11 @@ from rayrdma.replication.coroutines.protocol import THROUGH_RAY, CallSuspended, 
 from rayrdma.replication.coroutines.scheduler import Scheduler, new_loop
 from rayrdma.replication.coroutines.tail import Tail
 from rayrdma.replication.serde.calls import pack_exception, raised_in
+from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.serde.values import dump
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.dry_run import Work, dry_run_read
+from rayrdma.replication.state_machine.execution import Watch
 from rayrdma.replication.state_machine.methods import async_method, offers_async_methods, uses_event_loop
 from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import Message, Receipt
@@ -236,5 +240,20 @@ def _discard_silently(loop: ReplicatedLoop, cls: type) -> None:
         if (guard := silent.execution.guard) is None:
             loop.discard()
         else:
-            guard.run(cls, loop.discard, (), {})
+            if survivors := without_collections(_discard_guarded, loop, cls, guard):
+                # These may be in reference cycles. The guard must stop their finalizers, but no others.
+                gc.collect()
+                guard.run(cls, _collect, (survivors,), {})
             guard.undo_changes()  # otherwise a rollback would make the very change for which a step was refused
+
+
+def _discard_guarded(loop: ReplicatedLoop, cls: type, guard: Watch) -> list[object]:
+    """Discard a loop, and return the objects with a finalizer that its tasks have held, and that still exist."""
+    held = [*with_finalizers(loop, cls)]
+    guard.run(cls, loop.discard, (), {})
+    return [each for reference in held if (each := reference()) is not None]
+
+
+def _collect(objects: list[object]) -> None:
+    objects.clear()
+    gc.collect()

@@ -16,21 +16,30 @@ _is_paused = False
 
 def without_collections(function: Callable[..., T], *args: Any) -> T:
     """Call a function with the collector paused. If threads overlap, the one that paused it resumes it."""
-    global _is_paused
     if not gc.isenabled():
         return function(*args)
     try:
-        _is_paused = True
-        gc.disable()
+        pause_collections()
         return function(*args)
     finally:
-        gc.enable()
-        _is_paused = False
+        resume_collections()
+
+
+def pause_collections() -> None:
+    """Pause the collector, which must be running."""
+    global _is_paused
+    _is_paused = True
+    gc.disable()
+
+
+def resume_collections() -> None:
+    """End the caller's pause."""
+    global _is_paused
+    gc.enable()
+    _is_paused = False
 
 
 def resume_in_child() -> None:
     """End a pause in a forked child, which may lack the thread that would end it."""
-    global _is_paused
     if _is_paused:
-        gc.enable()
-        _is_paused = False
+        resume_collections()

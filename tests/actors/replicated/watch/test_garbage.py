@@ -1,0 +1,156 @@
+"""A finalizer in a reference cycle runs once, even while the method that has dropped its object still waits."""
+
+import asyncio
+import gc
+import os
+import tempfile
+import weakref
+from contextlib import contextmanager
+from unittest.mock import patch
+
+import pytest
+import ray
+
+import rayrdma
+from rayrdma.actors.replicated.watch.garbage import Garbage
+from rayrdma.replication.coroutines.event_loop.tasks import Discarded
+from rayrdma.replication.coroutines.event_loop.variables import MAX_OBJECTS
+from rayrdma.testing import SimulatedCluster
+
+pytestmark = [pytest.mark.world, pytest.mark.versions]
+
+
+def write(file):
+    if file:
+        os.write(file, b"x")
+
+
+def rows(file):
+    try:
+        yield 1
+    finally:
+        write(file)
+
+
+class Report:
+    def __init__(self, file):
+        self.file = file
+
+    def __del__(self):
+        write(self.file)
+
+
+class Socket:
+    pass
+
+
+def create(kind, file):
+    if kind == "generator":
+        next(value := rows(file))
+    elif kind == "object":
+        value = Report(file)
+    else:
+        weakref.finalize(value := Socket(), write, file)
+    return value
+
+
+def drop_in_cycle(values):
+    cycle = [values.pop()]
+    cycle.append(cycle)
+
+
+class Collecting:
+    def __reduce__(self):
+        if gc.isenabled():
+            gc.collect()
+        return int, ()
+
+
+class Reports:
+    async def at_once(self, kind, file):
+        await asyncio.sleep(1)
+        drop_in_cycle([create(kind, file)])
+        await asyncio.sleep(100)
+
+    async def later(self, kind, file):
+        await asyncio.sleep(1)
+        values = [create(kind, file)]
+        await asyncio.sleep(0)
+        drop_in_cycle(values)
+        await asyncio.sleep(100)
+
+    async def in_next_command(self, kind, file, padding=0):
+        values = [*range(padding), create(kind, file)]
+        await asyncio.sleep(1)
+        await asyncio.sleep(1)
+        drop_in_cycle(values)
+        await asyncio.sleep(100)
+
+    async def from_long_list(self, kind, file):
+        await self.in_next_command(kind, file, MAX_OBJECTS)
+
+    async def in_child(self, kind, file):
+        async def child(values):
+            await asyncio.sleep(1)
+            drop_in_cycle(values)
+            await asyncio.sleep(100)
+
+        await asyncio.create_task(child([create(kind, file)]))
+
+    async def keeping_a_cycle(self, kind, file):
+        cycle = [create(kind, file)]
+        cycle.append(cycle)
+        await asyncio.sleep(1)
+        await asyncio.sleep(1)
+
+    def before_a_collection(self, file):
+        drop_in_cycle([create("object", file)])
+        return Collecting()
+
+    async def holding(self, kind, steps):
+        async def child(_):
+            await asyncio.sleep(1)
+
+        value, _rows = create(kind, 0), [*range(2 * MAX_OBJECTS)]
+        for _ in range(steps):
+            await asyncio.create_task(child(value))
+
+    def ping(self):
+        return "pong"
+
+
+@contextmanager
+def reports():
+    """Yield a cluster, an actor and a file's descriptor. Check that one byte is written to it, whatever follows."""
+    # Python reports it when the guard of a discarded copy stops a generator's cleanup.
+    with patch("sys.unraisablehook", (ignored := []).append), tempfile.TemporaryFile() as file:
+        with SimulatedCluster() as cluster:
+            yield cluster, (actor := rayrdma.replicated(Reports).remote()), file.fileno()
+            cluster.kill_leader(actor)
+            assert actor.ping() == "pong"
+        gc.collect()
+        assert (os.fstat(file.fileno()).st_size, gc.isenabled()) == (1, True)
+        assert all(each.exc_type is Discarded for each in ignored)
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("kind", ["generator", "object", "finalize"])
+@pytest.mark.parametrize(
+    "method", ["at_once", "later", "in_next_command", "from_long_list", "in_child", "keeping_a_cycle"]
+)
+def test_a_finalizer_runs_once_while_its_method_waits(method, kind):
+    with reports() as (cluster, actor, file):
+        _call = getattr(actor, method).remote(kind, file)
+        cluster.advance(5)
+
+
+def test_a_collection_after_the_method_does_not_hide_its_finalizer():
+    with reports() as (_, actor, file):
+        actor.before_a_collection(file)
+
+
+@pytest.mark.parametrize("kind", ["generator", "object", "finalize"])
+def test_an_object_that_a_call_shares_with_its_children_costs_no_search_per_step(kind):
+    with SimulatedCluster(), patch.object(Garbage, "collect", autospec=True, side_effect=Garbage.collect) as search:
+        ray.get(rayrdma.replicated(Reports).remote().holding.remote(kind, 12))
+    assert search.call_count < 5
