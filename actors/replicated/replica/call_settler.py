@@ -35,7 +35,6 @@ from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.consensus.interface import SETTLE, StateTooLarge
 from rayrdma.replication.coroutines.protocol import StateNotCopyable
-from rayrdma.replication.executor.commands import HAS_EFFECT
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.serde.calls import error_in, pack
@@ -47,6 +46,8 @@ SETTLE_JOB = "logging the results of calls"
 MAX_SETTLED_CALLS, MAX_SETTLED_BYTES = 256, 1 << 15
 """From how many answers, or what size of them, a command takes no more."""
 SETTLE_TIMEOUT_S, SETTLE_RETRY_S = 5.0, 0.2
+MAX_BLAMED_ATTEMPTS = 8
+"""How often answers are sent again while each refusal ends another task. A task may ignore its cancellation."""
 MAX_ROOM_DELAY_S = 10.0
 """The longest pause before answers that were refused at the size limit are sent again. Each try costs a rollback."""
 DRAIN_POLL_S = 0.02
@@ -268,22 +269,29 @@ class CallSettler:
 
     def _settle(self, batch: dict[CallKey, bytes]) -> list[Exception]:
         """Log some answers of one sender. Return the refusals of those that have to be tried again later."""
-        refusal = self._log(batch)
-        if refusal is None:
-            return []
-        # A search for the answer at fault, or a wait for room, would repeat the I/O of the code that they have resumed.
-        is_final = getattr(refusal, HAS_EFFECT, False)
-        if len(batch) > 1 and not is_final:
+        # No attempt repeats I/O, because the leader cancels the tasks that have done any, and the one at fault (W7).
+        for _ in range(MAX_BLAMED_ATTEMPTS):
+            blamed = self._count_blamed()
+            if (refusal := self._log(batch)) is None:
+                return []
+            if self._count_blamed() == blamed:
+                break
+        assert refusal is not None
+        if len(batch) > 1:
             return [error for key, answer in batch.items() for error in self._settle({key: answer})]
         key, answer = next(iter(batch.items()))
-        if not is_final and isinstance(refusal, StateTooLarge) and len(answer) <= self._state_bytes(key[0]):
+        if isinstance(refusal, StateTooLarge) and len(answer) <= self._state_bytes(key[0]):
             self._without_room[key] = refusal
             return []
         # Such an answer would be refused again, so the waiting code gets the reason instead.
         if isinstance(refusal, UsageError) and not isinstance(refusal, StateNotCopyable):
             error = UsageError(f"the call has finished, but its result was discarded: {refusal}")
-            refusal = self._log(dict.fromkeys(batch, failure(error)))
+            refusal = self._log({key: failure(error)})
         return [] if refusal is None else [refusal]
+
+    def _count_blamed(self) -> int:
+        planner = self._supervisor.incarnation.executor.planner
+        return 0 if planner is None else planner.blamed
 
     def _state_bytes(self, sender: str) -> int:
         """Return a sender's configured size limit. Unlike the limit of its node, that does not pass."""

@@ -30,9 +30,13 @@ class OutboxView:
     """The outboxes in one replica's state.
 
     A *sender* identifies an outbox: it is the actor id of a pooled actor, or an empty string for a stand-alone actor.
+
+    Attributes:
+        refused: the final refusals that have yet to be delivered in place of messages, by route and message number.
     """
 
     def __init__(self, supervisor: ReplicaSupervisor, name: str, launcher: MessageLauncher) -> None:
+        self.refused: dict[tuple[tuple[str, Receiver], int], bytes] = {}
         self._launcher = launcher
         self._name = name
         self._supervisor = supervisor

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Generator, Sequence
+from itertools import takewhile
 from typing import Any, TypeAlias
 
 import msgspec
@@ -22,6 +23,7 @@ from rayrdma.actors.replicated.spec.limits import NO_LIMIT, shape_for
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.consensus.interface import REFUSE, StateTooLarge
 from rayrdma.replication.coroutines.protocol import StateNotCopyable
+from rayrdma.replication.executor.commands import ACTING_MESSAGE
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.serde.calls import MISSING_CODE_ERRORS, may_import, pack, pack_exception
 from rayrdma.replication.state_machine.delivery_attempt import Outcome, attempt_commands
@@ -118,39 +120,54 @@ class Delivery:
                     # Record that nothing was delivered, so that the messages can be cancelled again.
                     response, undelivered = Outcome((), last=True), error
                     continue
-                limits[messages[0].method] = 2 * len(messages) if self._was_quick else max(1, len(messages) // 2)
+                limits[messages[0].method] = 2 * len(receipts) if self._was_quick else max(1, len(receipts) // 2)
                 is_last = monotonic() > slice_end or not outboxes.is_leader
                 response, self.has_delivered = Outcome([*map(self._storable, messages, receipts)], is_last), True
         if undelivered is not None:
             raise undelivered
 
     def _deliver(self, command: Receive) -> Generator[Request, Any, Sequence[Receipt]]:
-        """Deliver messages, and return their receipts.
+        """Deliver at least the first of some messages, and return their receipts.
 
         Raises:
             Undelivered: no message was executed to completion. After any other exception, the outcome is unknown.
         """
-        target, (first, *others) = self.target, command.messages
+        target, first = self.target, command.messages[0]
         if isinstance(target, Exception):
             return [failure_receipt(message, target) for message in command.messages]
         if target is None:
             return [self._outboxes.deliver_to_ray(*self.route, first)]
-        if any(message.call or message.method == WITHDRAW for message in command.messages):
-            command = replace(command, addresses=(self._outboxes.address(self.route[0]), target.address))
-        try:
-            return _decode_receipts((yield Request(target, command, first.method)))
-        except NotHere as moved:
-            raise Undelivered(str(moved)) from moved
-        except (UsageError, *MISSING_CODE_ERRORS) as refusal:
-            is_full = isinstance(refusal, StateTooLarge)
-            if others or isinstance(refusal, StateNotCopyable) or (is_full and self._may_wait_for_space()):
-                # Retry later. After several messages, the next attempt starts with a single one, which isolates the
-                # refused one. A receiver that is full may have space by then, and a suspended call may have finished.
-                raise Undelivered(str(refusal)) from refusal
-            # The refusal is final. Deliver it in the message's place and under the message's number, so that no other
-            # dispatcher can still execute the message.
-            replacement = replace(first, method=REFUSE, arguments=pack((pack_exception(refusal),)), answer=b"")
-        return _decode_receipts((yield Request(target, Receive(command.sender, [replacement]))))
+        refused = self._outboxes.refused
+        if (self.route, first.number) not in refused:
+            if refused:
+                others = takewhile(lambda each: (self.route, each.number) not in refused, command.messages)
+                command = replace(command, messages=[*others])
+            if any(message.call or message.method == WITHDRAW for message in command.messages):
+                command = replace(command, addresses=(self._outboxes.address(self.route[0]), target.address))
+            try:
+                return _decode_receipts((yield Request(target, command, first.method)))
+            except NotHere as moved:
+                raise Undelivered(str(moved)) from moved
+            except (UsageError, *MISSING_CODE_ERRORS) as refusal:
+                self._record_refusal(command.messages, refusal)
+                if (self.route, first.number) not in refused:
+                    raise Undelivered(str(refusal)) from refusal
+        # Deliver the refusal in the message's place and under the message's number, so that no other dispatcher can
+        # still execute the message.
+        replacement = replace(first, method=REFUSE, arguments=refused[self.route, first.number], answer=b"")
+        receipts = _decode_receipts((yield Request(target, Receive(command.sender, [replacement]))))
+        del refused[self.route, first.number]
+        return receipts
+
+    def _record_refusal(self, messages: Sequence[Message], refusal: Exception) -> None:
+        """Record for which of some messages a refusal is final, if any. The others are tried again later."""
+        # A receiver that is full may have space by then, and a suspended call may have finished.
+        is_full = isinstance(refusal, StateTooLarge)
+        may_pass = isinstance(refusal, StateNotCopyable) or (is_full and self._may_wait_for_space())
+        # After several messages, the next attempt starts with a single one, which isolates the refused one.
+        alone = messages[0].number if len(messages) == 1 and not may_pass else 0
+        if number := getattr(refusal, ACTING_MESSAGE, 0) or alone:  # another attempt would repeat that message's I/O
+            self._outboxes.refused[self.route, number] = pack((pack_exception(refusal),))
 
     def _may_wait_for_space(self) -> bool:
         """Return whether a message for a receiver whose state is at its size limit is retried instead of failing."""

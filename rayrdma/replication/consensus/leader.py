@@ -507,6 +507,9 @@ class Leader:
         """Start writing ``batch`` to the next slot. ``data`` is the encoded batch."""
         slot = self.last = self.last + 1
         sessions = self.state.sessions
+        if sessions.empties_queue:
+            sessions.empties_queue = False
+            self.requests.reject_waiting(AskAgain())
         if self.ended:
             sessions.fail_assertion(f"L1: term {self.number} writes after its end")
         if slot in self._log:

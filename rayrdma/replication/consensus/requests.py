@@ -153,6 +153,13 @@ class RequestQueue:
             self.waiting.appendleft((request, len(encode_record(request))))
             self._callbacks.setdefault(_identity(request), self.proposed.pop())
 
+    def reject_waiting(self, answer: Any) -> None:
+        """Pass ``answer`` to the callback of every request that is ready to be proposed, and drop those requests."""
+        identities = dict.fromkeys(_identity(request) for request, _ in self.waiting)  # parts share one
+        self.waiting.clear()
+        for callback in [self._callbacks.pop(identity) for identity in identities]:
+            callback(answer)
+
     def reject_all(self, answer: Any) -> None:
         """Pass ``answer`` to the callback of every queued or proposed request, and empty the queue."""
         callbacks, self.proposed = [*self.proposed, *self._callbacks.values()], []

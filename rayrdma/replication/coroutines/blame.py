@@ -6,14 +6,16 @@ the task, whose number is the same on every replica.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from typing import NamedTuple
 
 from rayrdma.replication.coroutines.by_id import task_with_id
 from rayrdma.replication.coroutines.call_table import CallOrigin
+from rayrdma.replication.coroutines.callbacks import SKIPPED, Callback, describe, find_spent
 from rayrdma.replication.coroutines.event_loop.tasks import Task, state_of
-from rayrdma.replication.coroutines.muting import CALLBACKS, with_kept_cleanup
-from rayrdma.replication.coroutines.protocol import Tick
+from rayrdma.replication.coroutines.muting import with_kept_cleanup
+from rayrdma.replication.coroutines.protocol import CallCancelled, Tick
 from rayrdma.replication.coroutines.scheduler import Scheduler
 from rayrdma.replication.state_machine.execution import Execution
 
@@ -36,63 +38,128 @@ class Verdict(NamedTuple):
     muted: frozenset[int] = frozenset()
 
 
+class Steps(NamedTuple):
+    """What has run in a command. It outlives the command's rollback.
+
+    Attributes:
+        stepped: the numbers of the tasks that have taken a step, and are older than the command.
+        acted: the numbers of the tasks that answer for the steps with an outside effect, in order.
+        culprit: the task or the callback that answers for a change outside the instance; None if there is no change.
+        spent: the callbacks that must not run again if the command is refused.
+    """
+
+    stepped: tuple[int, ...] = ()
+    acted: tuple[int, ...] = ()
+    culprit: int | Callback | None = None
+    spent: tuple[Callback, ...] = ()
+
+
 class StepMarker:
     """Marks each step of one command, while the leader executes it for the first time.
 
     Args:
         mark: has the parameters of `ExecutionMarkers.set_task`.
-        is_tick: whether to look for a change outside the instance after each step.
+        resumes_work: whether the command only resumes accepted work, so that no caller answers for its refusal.
+            Then each step is checked for effects, and for changes outside the instance.
+        spent: the callbacks to skip, each with the refusal of the command in which it has run.
     Attributes:
-        stepped: the numbers of the tasks that have taken a step, and are older than the command.
-        acted: the numbers of the tasks that answer for the steps with an outside effect, in order.
-        culprit: the number of the task that answers for such a change, `CALLBACKS`, or None if there is no change.
+        skipped: those of them that were due.
     """
 
     def __init__(
-        self, scheduler: Scheduler, execution: Execution, mark: Callable[[int, bool, str], None], is_tick: bool
+        self,
+        scheduler: Scheduler,
+        execution: Execution,
+        mark: Callable[[int, bool, str], None],
+        resumes_work: bool,
+        spent: dict[Callback, str],
     ) -> None:
         self._scheduler, self._execution = scheduler, execution
-        self._is_tick = is_tick
+        self._resumes_work = resumes_work
         self._mark = mark
+        self._spent = spent
         self._first_new = scheduler.loop.next_number
-        self._creators: dict[int, int] = {}  # who answers for each task that this command has created
-        self._blamed = 0
-        self.stepped: list[int] = []
-        self.acted: list[int] = []
-        self.culprit: int | None = None
+        self._creators: dict[int, int | Callback] = {}  # who answers for each task that this command has created
+        self._triggers: dict[int, tuple[int | Callback, int]] = {}  # `_blamed` and `_workflow`, by a handle's id
+        self._blamed: int | Callback = 0
+        self._workflow = 0
+        self._stepped: list[int] = []
+        self._acted: list[int | Callback] = []
+        self.culprit: int | Callback | None = None
+        self.skipped: list[Callback] = []
         self._earlier_effect = ""
+
+    def steps(self) -> Steps:
+        """Return what has run."""
+        acted = tuple(each for each in self._acted if isinstance(each, int))
+        spent = (each for each in (*self._acted, self.culprit, *self.skipped) if isinstance(each, Callback))
+        return Steps(tuple(self._stepped), acted, self.culprit, tuple(spent))
 
     def before_step(self, task: Task) -> None:
         """Mark the task that answers for a step."""
         scheduler = self._scheduler
         state = state_of(task)
         # The next leader does not have a task that this command has created. A closed task cannot be ended any further.
-        is_known = state.number < self._first_new and not state.is_doomed
-        if is_known:
-            self._blamed = state.number
-            self.stepped.append(state.number)
+        if state.number < self._first_new and not state.is_doomed:
+            self._blamed = number = state.number
+            self._stepped.append(number)
         else:
             self._blamed = self._creators.get(state.number, 0)
-        workflow = _workflow_of(scheduler, task if is_known else scheduler.loop.tasks.get(self._blamed, task))
+            number = self._blamed if isinstance(self._blamed, int) else 0
+            task = scheduler.loop.tasks.get(number, task)
+        workflow = _workflow_of(scheduler, task)
+        self._workflow = state_of(workflow).number
         aborted = scheduler.table.aborted
-        self._mark(self._blamed, self._blamed in aborted or workflow.number in aborted, scheduler.id_of(workflow))
-        if self._is_tick:  # only the first effect is recorded, so this lets the step record its own
-            self._earlier_effect, self._execution.effect = self._execution.effect, ""
+        self._mark(number, number in aborted or self._workflow in aborted, scheduler.id_of(workflow))
+        if self._resumes_work:
+            self._hide_effect()
 
     def after_step(self, children: list[int]) -> None:
         """Clear the mark, and record who answers for the step's effects and for the tasks that it has created."""
         self._mark(0, False, "")
-        if self._is_tick:
-            if self._execution.effect and self._blamed:
-                self.acted.append(self._blamed)
-            self._execution.effect = self._earlier_effect or self._execution.effect
+        if self._resumes_work:
+            self._blame_effect()
         if children:
             self._creators |= dict.fromkeys(children, self._blamed)
 
-    def check_refusal(self, is_task: bool) -> None:
+    def on_callback(self, handle: asyncio.Handle) -> None:
+        """Record what has made a callback due."""
+        self._triggers[id(handle)] = self._blamed, self._workflow
+
+    def run_callback(self, handle: asyncio.Handle) -> None:
+        """Run a callback, unless it would repeat what it has done in a refused command."""
+        scheduler = self._scheduler
+        trigger, self._workflow = self._triggers.pop(id(handle), (0, 0))
+        if not (self._resumes_work or self._spent):
+            return scheduler.run_user_code(handle._run)  # type: ignore[no-any-return]
+        callback = self._blamed = describe(handle, trigger, self._workflow)
+        if (spent := find_spent(handle, callback, self._spent)) is not None:
+            self.skipped.append(spent)
+            self._execution.effect = self._execution.effect or SKIPPED  # a replay would run it
+            reason = f"{callback.name} is not run again, because {self._spent[spent]}"
+            return scheduler.on_callback_error(CallCancelled(reason))
+        first_new = scheduler.loop.next_number
+        self._hide_effect()
+        try:
+            scheduler.run_user_code(handle._run)
+        finally:
+            self._blame_effect()
+        self._creators |= dict.fromkeys(range(first_new, scheduler.loop.next_number), callback)
+        return None
+
+    def _hide_effect(self) -> None:
+        """Let the next step or callback record its own effect. Otherwise only a command's first one is recorded."""
+        self._earlier_effect, self._execution.effect = self._execution.effect, ""
+
+    def _blame_effect(self) -> None:
+        if self._execution.effect and self._blamed and self._resumes_work:
+            self._acted.append(self._blamed)
+        self._execution.effect = self._earlier_effect or self._execution.effect
+
+    def check_refusal(self) -> None:
         """Set `culprit` if the step or the callback that has just run has changed something outside the instance."""
-        if self._is_tick and self._scheduler.has_changed_outside():
-            self.culprit = self._blamed if is_task else CALLBACKS
+        if self._resumes_work and self._scheduler.has_changed_outside():
+            self.culprit = self._blamed
 
 
 def ending_tick(scheduler: Scheduler, verdict: Verdict) -> Tick | None:

@@ -18,9 +18,10 @@ Rules:
     W6  Replication by state needs a base without a tail. An upgrade needs an ordinary one, unless it carries the
         frames over (see `upgrade`).
     W7  Accepted work ends only by its own fault. A limit refuses new calls, and only delays timers and answers,
-        unless that would repeat I/O outside a step. A task that crashes two leaders (see `blame`), or whose own tick
-        breaks a rule (see `triage`), is cancelled alone. Its cleanup repeats none of that (see `muting`). Any
-        other task that has done I/O outside a step in that tick is cancelled too, because it would repeat that.
+        unless that would repeat I/O outside a step. A task that crashes two leaders (see `blame`), or that breaks a
+        rule after a wait (see `triage`), is cancelled alone. Its cleanup repeats none of that (see `muting`). Any
+        other task that has done I/O outside a step in that command is cancelled too, because it would repeat that,
+        and any such callback is skipped (see `callbacks`). No other command runs until those tasks have ended.
 """
 
 from __future__ import annotations

@@ -16,8 +16,6 @@ from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.execution import Execution
 
 CUT_SHORT = "has its cleanup cut short"
-CALLBACKS = 0
-"""Stands for the loop's callbacks among the numbers of tasks."""
 _KEPT_CLEANUP = "; the task's cleanup then ran without direct I/O, and what that has changed in self remains"
 
 
@@ -31,7 +29,7 @@ def with_kept_cleanup(reason: str) -> str:
 
 
 def run_muted(machine: ActorMachine, coroutine: Any, function: Callable[..., Any], args: Any) -> Any:
-    """Call a step of a coroutine, or a callback, for which ``coroutine`` is None.
+    """Call a step of a task. ``coroutine`` is None if the task has yet to start, or has ended.
 
     Raises:
         CutShort: the coroutine has been ended then, because it must not continue as if it had succeeded. The command

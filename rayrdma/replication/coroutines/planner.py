@@ -15,10 +15,10 @@ from rayrdma.model.errors import UsageError
 from rayrdma.replication.coroutines import tail
 from rayrdma.replication.coroutines.blame import Verdict, ending_tick
 from rayrdma.replication.coroutines.call_table import DIRECT, RESULT_OVERHEAD_BYTES, SENDER, CallRecord, FailedCall
+from rayrdma.replication.coroutines.callbacks import Callback
 from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.coroutines.event_loop.tasks import Task
 from rayrdma.replication.coroutines.machine import CoroutineMachine
-from rayrdma.replication.coroutines.muting import CALLBACKS
 from rayrdma.replication.coroutines.protocol import NO_RESULTS, Tick, read_tickets
 from rayrdma.replication.coroutines.scheduler import Scheduler, call_record
 from rayrdma.replication.coroutines.triage import Refusal, TimerTriage
@@ -60,6 +60,9 @@ class Planner:
     Attributes:
         holds_until_ns: the log time until which the leader must not accept new calls.
         state_needed_ns: the log time at which the leader last failed to give its state to a follower.
+        postponed: by task, the verdicts whose ticks were refused although they were muted.
+        spent: the callbacks to skip, each with the refusal of the command in which it has run (see `callbacks`).
+        blamed: a counter that grows whenever a refused command from outside leads to a verdict or a spent callback.
     """
 
     def __init__(
@@ -69,7 +72,9 @@ class Planner:
         self._room_bytes = room_bytes
         self._inherited = [*verdicts]  # those that this term has yet to execute
         self._verdicts: list[Verdict] = []  # the same for those of this term
-        self._postponed: dict[int, Verdict] = {}  # by task, those whose ticks were refused although they were muted
+        self.postponed: dict[int, Verdict] = {}
+        self.spent: dict[Callback, str] = {}
+        self.blamed = 0
         self._is_ending_task = False  # whether the latest tick is for the last of those verdicts
         self._triage = TimerTriage()
         self.holds_until_ns = self.state_needed_ns = 0
@@ -123,9 +128,9 @@ class Planner:
         return f"{first}{others} cannot continue yet, because {delay.refusal.reason}"
 
     @property
-    def has_inherited_verdicts(self) -> bool:
-        """Whether a task that has crashed or blocked an earlier leader may still run, if a command resumes it."""
-        return bool(self._inherited)
+    def has_verdicts(self) -> bool:
+        """Whether a task that must be ended may still run, if a command resumes it."""
+        return bool(self._inherited or self._verdicts)
 
     @property
     def muted(self) -> frozenset[int]:
@@ -206,8 +211,8 @@ class Planner:
                 return Tick(
                     cancel=lost, forget=expired, reason=CALLER_LOST, collected=collected, uncollected=uncollected
                 )
-        if self._postponed and (retried := self._postponed.keys() - self._triage.waiting(now_ns)):
-            self._verdicts += map(self._postponed.pop, sorted(retried))  # their timers would repeat their I/O
+        if self.postponed and (retried := self.postponed.keys() - self._triage.waiting(now_ns)):
+            self._verdicts += map(self.postponed.pop, sorted(retried))  # their timers would repeat their I/O
             return self._end_guilty_task(scheduler)
         if (due_ns := self._next_due_ns) > now_ns:
             self._deferred_since_ns = 0
@@ -245,15 +250,16 @@ class Planner:
         refused = (self._inherited or self._verdicts)[-1:] if self._is_ending_task else []
         self._close_verdict()
         ended = {*tick.abort, *tick.restart, *(calls[ticket].number for ticket in tick.cancel if ticket in calls)}
-        if not tick.due_ns and refusal.is_fault and (guilty := refusal.at_fault(ended) - muted):
+        guilty = refusal.at_fault(ended) - muted
+        if not tick.due_ns and refusal.is_fault and (guilty or refusal.blames_callback):
             # The same cleanup would be refused for ever, and would repeat its I/O each time.
             muted |= guilty
             self._verdicts += [each._replace(muted=muted) for each in refused if each.task not in guilty]
             # The last verdict runs first. So a guilty task that the cancellation has only woken ends before it wakes.
-            for number in sorted(ended if CALLBACKS in guilty else guilty):
+            for number in sorted(guilty):
                 self._verdicts.append(Verdict(number, tick.reason if number in ended else refusal.reason, muted=muted))
         elif muted:
-            self._postponed |= {number: Verdict(number, tick.reason, muted=muted) for number in tick.abort}
+            self.postponed |= {number: Verdict(number, tick.reason, muted=muted) for number in tick.abort}
         if tick.due_ns:
             self._verdicts += self._triage.on_refusal(tick, refusal, self._machine.scheduler.loop, time_ns)
         elif self._draining_since_ns:  # the tail must not grow any further
@@ -264,16 +270,25 @@ class Planner:
             self._checked_ns = time_ns + RETRY_DELAY_NS
             self._errors.append(f"a cancellation was rolled back, because {refusal.reason}")
         if refusal.acting:
-            self._end_acting_tasks(refusal, ended | muted)
+            self._end_acting_tasks(refusal, muted)
 
-    def _end_acting_tasks(self, refusal: Refusal, ended: set[int]) -> None:
-        """Cancel the other tasks that have done I/O in a refused tick, because they would repeat it."""
-        ended = ended | {each.task for each in self._verdicts}
+    def on_refused_wakeup(self, refusal: Refusal) -> None:
+        """Record that a command was rolled back that has brought results or cancellations from outside the actor."""
+        if refusal.is_fault:
+            for number in refusal.at_fault(()) - self.postponed.keys():
+                self._verdicts.append(Verdict(number, refusal.reason, muted=frozenset([number] * bool(refusal.acting))))
+        if refusal.acting:
+            self._end_acting_tasks(refusal, frozenset())
+        self.blamed += self.has_verdicts or refusal.blames_callback
+
+    def _end_acting_tasks(self, refusal: Refusal, were_muted: frozenset[int]) -> None:
+        """Cancel the other tasks that have done I/O in a refused command, because they would repeat it."""
+        ended = {*were_muted, *self.postponed, *(each.task for each in self._verdicts)}
         reason = f"it has done I/O outside a step, which another task's failure would repeat: {refusal.reason}"
-        acted = dict.fromkeys(refusal.acted)
+        acted = dict.fromkeys(refusal.steps.acted)
         self._verdicts += [Verdict(each, reason, muted=frozenset({each})) for each in acted if each not in ended]
         # The last verdict runs first, so no cancellation wakes a task that has followed it in the tick.
-        order = {number: index for index, number in enumerate(dict.fromkeys(refusal.stepped))}
+        order = {number: index for index, number in enumerate(dict.fromkeys(refusal.steps.stepped))}
         assert self._machine.scheduler is not None
         for family in self._machine.scheduler.roots().values():  # a cancellation spreads within a family
             numbers = {task.number for task in family}

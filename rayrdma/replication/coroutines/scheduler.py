@@ -38,7 +38,7 @@ from rayrdma.replication.coroutines.event_loop.failed_frames import delays_final
 from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.coroutines.event_loop.refusals import refusal_in
 from rayrdma.replication.coroutines.event_loop.tasks import Task, close_coroutine, state_of
-from rayrdma.replication.coroutines.muting import CALLBACKS, CutShort, run_muted
+from rayrdma.replication.coroutines.muting import CutShort, run_muted
 from rayrdma.replication.coroutines.named_calls import CALL_PREFIX, MAX_ID_CHARS, TASK_PREFIX, number_in
 from rayrdma.replication.coroutines.protocol import (
     CALLER_GAVE_UP,
@@ -85,7 +85,7 @@ class Scheduler:
         calls: the tasks of the unfinished calls, by ticket.
         finished: a counter that grows whenever a suspended call finishes. Each change re-evaluates all polls.
         with_effect: the tasks whose timers have caused the first outside effect of the latest tick.
-        muted: the numbers of the tasks that the leader mutes in the running tick (see `muting`).
+        muted: the numbers of the tasks that the leader mutes in the running command (see `muting`).
     """
 
     def __init__(self, machine: ActorMachine, loop: ReplicatedLoop, table: CallTable) -> None:
@@ -465,14 +465,12 @@ class Scheduler:
 
     def _run_if_muted(self, function: Callable[..., Any], args: Any) -> Any:
         task = self.loop.current
-        if (CALLBACKS if task is None else task.number) not in self.muted:
+        if task is None or task.number not in self.muted:
             return self._machine.run_user_code(function, args, {})
         try:
-            return run_muted(self._machine, None if task is None else task.coroutine, function, args)
+            return run_muted(self._machine, task.coroutine, function, args)
         except CutShort:
             reason = self._tick_reason
-            if task is None:
-                return self.on_callback_error(CallCancelled(reason))
             if task.number not in self.loop.tasks:  # it has ended, and only its variables were being finalized
                 return None
             if task.number not in self.table.aborted:
@@ -481,7 +479,7 @@ class Scheduler:
                     self.table.restarts.evicted[task.number] = reason
             raise asyncio.CancelledError from None
         finally:
-            self.muted.update(() if task is None else task.children)  # such as the cleanup of an async generator
+            self.muted.update(task.children)  # such as the cleanup of an async generator
 
     def before_step(self) -> None:
         """Record how many messages the command has sent before a task's step, and whether it has had an effect."""

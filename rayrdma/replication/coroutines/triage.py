@@ -16,7 +16,8 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from rayrdma.replication.coroutines.blame import Verdict
+from rayrdma.replication.coroutines.blame import Steps, Verdict
+from rayrdma.replication.coroutines.callbacks import Callback
 from rayrdma.replication.coroutines.event_loop.loop import ROUNDING_NS, ReplicatedLoop
 from rayrdma.replication.coroutines.protocol import Tick
 from rayrdma.replication.coroutines.waiting import awaited_future
@@ -30,7 +31,7 @@ READY = -1
 
 
 class Refusal(NamedTuple):
-    """Why the leader has refused a tick.
+    """Why the leader has refused a tick, or another command that resumes accepted work.
 
     Attributes:
         reason: a clause that follows "because".
@@ -38,7 +39,6 @@ class Refusal(NamedTuple):
         is_fault: whether the code that ran is at fault, so that waiting would not help.
         growth_bytes: how much the tick would have added, if it was refused at the size limit.
         acting: the numbers of the tasks whose timers have led to I/O in it, or `READY`.
-        stepped, acted, culprit: see `StepMarker`.
     """
 
     reason: str
@@ -46,13 +46,18 @@ class Refusal(NamedTuple):
     is_fault: bool = False
     growth_bytes: float = math.inf
     acting: tuple[int, ...] = ()
-    stepped: tuple[int, ...] = ()
-    acted: tuple[int, ...] = ()
-    culprit: int | None = None
+    steps: Steps = Steps()
+
+    @property
+    def blames_callback(self) -> bool:
+        """Whether a callback is at fault. That is skipped next time, so no task has to be cancelled for it."""
+        return isinstance(self.steps.culprit, Callback)
 
     def at_fault(self, suspects: Iterable[int]) -> frozenset[int]:
         """Return the culprit if it is known, and otherwise those of some tasks that have run."""
-        return frozenset(suspects).intersection(self.stepped) if self.culprit is None else frozenset({self.culprit})
+        if not (culprit := self.steps.culprit):
+            return frozenset(suspects).intersection(self.steps.stepped)
+        return frozenset(() if isinstance(culprit, Callback) else [culprit])
 
 
 class Delay(NamedTuple):
@@ -138,9 +143,9 @@ class TimerTriage:
             return []
         self._batch = 1
         self.delay(fired or [READY], refusal, now_ns)  # also if it is at fault, because its cancellation may be refused
-        if not refusal.is_fault:
+        if not refusal.is_fault or refusal.blames_callback:
             return []
-        guilty = [refusal.culprit] if refusal.culprit else fired or _ready_tasks(loop)
+        guilty = refusal.at_fault(()) or fired or _ready_tasks(loop)
         # Their ``finally`` blocks may have done that I/O.
         muted = refusal.at_fault(guilty) if refusal.acting else frozenset()
         return [Verdict(number, refusal.reason, muted=muted) for number in guilty]

@@ -15,6 +15,8 @@ from rayrdma.replication.state_machine.verifier import MethodNames
 
 HAS_EFFECT = "_has_effect"
 """The attribute of a refusal that says whether the command has done I/O outside a step, which must not be repeated."""
+ACTING_MESSAGE = "_acting_message"
+"""The attribute of a refusal that has the number of the message which has done such I/O."""
 NOT_EXECUTED = "was not executed"
 COSTLY_CHECK_BYTES = 1 << 20
 """The size in bytes from which a state is *large*: even in the background, it gets few digests and trials."""

@@ -15,7 +15,7 @@ from rayrdma.replication.consensus.entries import Command, MemorySet, Outcome
 from rayrdma.replication.consensus.interface import CALL_RESULTS, SETTLE, SHOW_CALLS, TICK, Call, Moment, StateTooLarge
 from rayrdma.replication.consensus.sessions import OWN_SESSION, POSITIONS_PER_SLOT
 from rayrdma.replication.coroutines.back_pressure import BackPressure
-from rayrdma.replication.coroutines.blame import StepMarker
+from rayrdma.replication.coroutines.blame import StepMarker, Steps
 from rayrdma.replication.coroutines.event_loop.tasks import Task
 from rayrdma.replication.coroutines.image import Image
 from rayrdma.replication.coroutines.machine import CoroutineMachine
@@ -34,6 +34,7 @@ from rayrdma.replication.serde.values import load
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.background_copy import copy_cost
 from rayrdma.replication.state_machine.outbox import Outbox
+from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, WITHDRAW
 from rayrdma.replication.state_machine.outcomes import LOOP_COMMANDS, StateDigester, method_names
 from rayrdma.replication.state_machine.verifier import Difference
 
@@ -45,6 +46,8 @@ CLEANUP_MARGIN_BYTES = 1 << 16
 """How much the cleanup of cancelled coroutines may add even beyond that. A refusal would undo the cancellation."""
 UNREPEATABLE_STEP = "it waits after work that only the leader can do, such as file access outside a @rayrdma.step"
 STATE_ACCEPTED = "the actor's state diverged while the call waited, and was then accepted"
+_RESUMING_COMMANDS = frozenset({TICK, SETTLE, OUTBOX_PREFIX + WITHDRAW})
+"""The commands that only resume accepted work. No caller learns of their refusal, or decides whether to retry."""
 
 
 class CoroutineExecutor(StandAloneExecutor):
@@ -65,9 +68,10 @@ class CoroutineExecutor(StandAloneExecutor):
         self._finished: tuple[object, int] = None, 0  # the scheduler and its counter at the last call of `touched`
         self._ticks = 0
         self._acting: tuple[int, ...] = ()  # the latest tick's `Scheduler.with_effect`, which a rollback discards
-        self._steps: tuple[list[int], list[int], int | None] = [], [], None  # likewise what its `StepMarker` has found
+        self._steps, self._steps_seed = Steps(), -1  # likewise what a `StepMarker` has found, and in which command
+        self._is_own_tick = False  # whether the running command is the planner's
         self._muted: frozenset[int] = frozenset()  # the tasks to mute in the tick that is about to run
-        self._awaits_verdicts = False  # whether this term has yet to end the tasks that have stopped earlier leaders
+        self._awaits_verdicts = False  # whether there are tasks to end before any other command runs
         self._size_before = self._growth_bytes = 0  # of the latest command that was checked
         self._back_pressure = BackPressure()
         self._on_new_state()
@@ -106,7 +110,7 @@ class CoroutineExecutor(StandAloneExecutor):
 
     def begin_term(self) -> None:
         super().begin_term()
-        self.planner = None
+        self.planner, self._steps_seed = None, -1
         self._awaits_verdicts = bool(self._markers.verdicts)
         if self._awaits_verdicts:  # this replica may get its event loop only from the log that it has yet to apply
             self.is_held = self._is_held
@@ -134,7 +138,7 @@ class CoroutineExecutor(StandAloneExecutor):
 
     def next_own_command(self) -> tuple[Command | None, float]:
         command, due_ns = self._next_tick()
-        if command is None or self.planner is None or not self.planner.has_inherited_verdicts:
+        if command is None or self.planner is None or not self.planner.has_verdicts:
             self._awaits_verdicts = False
         return command, due_ns
 
@@ -157,23 +161,32 @@ class CoroutineExecutor(StandAloneExecutor):
     def _apply_without_session(self, request: Command, moment: Moment) -> Any:
         if request.session != OWN_SESSION or self.expired:
             return super()._apply_without_session(request, moment)
-        if self._outcomes is not None and self.planner is not None:
-            self._muted, self._steps = self.planner.muted, ([], [], None)
+        planner = None if self._outcomes is None else self.planner
+        self._muted, self._is_own_tick = frozenset() if planner is None else planner.muted, True
         try:
             result = self.execute(request.method, request.arguments, moment)
         finally:
-            self._muted = frozenset()
-        if self._outcomes is not None and self.planner is not None and not self.machine.is_uncopyable:
-            tick = _tick_in(request.arguments)
-            if (replacement := self._replacements.get(moment.seed % POSITIONS_PER_SLOT)) is None:
-                self.planner.on_pass(tick)
-            else:
-                time_ns = max(moment.time_ns, moment.clock_ns)
-                refusal = self._refusal_of(replacement.error, moment)
-                stepped, acted, culprit = self._steps
-                refusal = refusal._replace(stepped=tuple(stepped), acted=tuple(acted), culprit=culprit)
-                self.planner.on_refusal(tick, refusal, time_ns)
+            self._muted, self._is_own_tick = frozenset(), False
+        has_passed = moment.seed % POSITIONS_PER_SLOT not in self._replacements
+        if planner is not None and has_passed and not self.machine.is_uncopyable:
+            planner.on_pass(_tick_in(request.arguments))
         return result
+
+    def on_refused(self, command: Call, error: BaseException | None) -> None:
+        method, arguments, moment = command
+        if (planner := self.planner) is None:
+            return
+        steps = self._steps if self._steps_seed == moment.seed else Steps()  # it may have been refused before it ran
+        planner.spent |= dict.fromkeys(steps.spent, str(error))
+        if method not in _RESUMING_COMMANDS or self.machine.is_uncopyable:
+            return
+        refusal = self._refusal_of(error, moment)._replace(steps=steps)
+        if self._is_own_tick:
+            planner.on_refusal(_tick_in(arguments), refusal, max(moment.time_ns, moment.clock_ns))
+        else:
+            planner.on_refused_wakeup(refusal)
+        if planner.has_verdicts:  # any command that is queued or arrives may resume those tasks
+            self._awaits_verdicts = self.ends_batch = self.empties_queue = True
 
     def _refusal_of(self, error: BaseException | None, moment: Moment) -> Refusal:
         duration_ns = self.current_time_ns() - moment.time_ns
@@ -281,16 +294,21 @@ class CoroutineExecutor(StandAloneExecutor):
             return StandAloneExecutor.run(self, command)
         before = scheduler.table.named.size
         loop = scheduler.loop
-        marker = loop.watcher = StepMarker(scheduler, self._execution, self._markers.set_task, command[0] == TICK)
-        if self._muted:
-            scheduler.muted.update(self._muted)
+        spent, postponed = ({}, {}) if self.planner is None else (self.planner.spent, self.planner.postponed)
+        resumes_work = command[0] in _RESUMING_COMMANDS
+        marker = loop.watcher = StepMarker(scheduler, self._execution, self._markers.set_task, resumes_work, spent)
+        if self._muted or postponed:
+            scheduler.muted.update(self._muted, postponed)
         try:
             result = StandAloneExecutor.run(self, command)
         finally:
             loop.watcher = None
             scheduler.muted.clear()
-        self._steps = marker.stepped, marker.acted, marker.culprit
-        self._acting = tuple(task.number for task in scheduler.with_effect)
+        if resumes_work or marker.skipped:
+            self._steps, self._steps_seed = marker.steps(), command[2].seed
+            self._acting = tuple(task.number for task in scheduler.with_effect)
+            for callback in marker.skipped:  # a refusal puts it back
+                spent.pop(callback, None)
         self.size += max(0, scheduler.table.named.size - before)  # no sample predicts which command ends a workflow
         return result
 
@@ -348,7 +366,8 @@ class CoroutineExecutor(StandAloneExecutor):
                     f"the state cannot be copied while {self.machine.scheduler.name(blocker)} waits; await the steps"
                 )
             )
-        if not (info.is_declared or info.flagged_in_a_row or any(name in self.findings for name in info.names)):
+        has_effect = info.flagged_in_a_row or self._execution.acting_message
+        if not (info.is_declared or has_effect or any(name in self.findings for name in info.names)):
             return None
         what = "was rolled back, except for its use of files or the network" if has_run else "was not executed"
         return refusal(
@@ -389,6 +408,9 @@ class CoroutineExecutor(StandAloneExecutor):
         if not (by_state and (blockers := self._blockers())):
             return by_state
         own = [*filter(self.machine.has_just_run, blockers)]
+        if self._execution.acting_message and not own:  # like a timer, a message has no caller who could retry it
+            self._force_base(moment, STATE_NEEDED)
+            return True
         if refused := self._refusal_if_required(info, (own or blockers)[0], is_temporary=not own, has_run=True):
             self._undo_last_command()
             raise refused
@@ -396,7 +418,7 @@ class CoroutineExecutor(StandAloneExecutor):
 
     def _undo(self, info: MethodInfo, savepoint: Savepoint[Any] | None) -> bool:
         # A restart would lose the planner's verdict, and the next leader would run the refused tasks again.
-        if savepoint is None and info.method == TICK:
+        if savepoint is None and self.machine.scheduler is not None and info.method in _RESUMING_COMMANDS:
             self._undo_last_command()
             return True
         return super()._undo(info, savepoint)

@@ -66,6 +66,7 @@ from rayrdma.replication.consensus.sessions import POSITIONS_PER_SLOT, Sessions,
 from rayrdma.replication.coroutines.planner import Planner
 from rayrdma.replication.executor.auditor import NO_FINDINGS, Auditor, Host, StateDiverged
 from rayrdma.replication.executor.commands import (
+    ACTING_MESSAGE,
     COSTLY_CHECK_BYTES,
     HAS_EFFECT,
     NOT_EXECUTED,
@@ -85,6 +86,7 @@ from rayrdma.replication.serde.sets import has_own_set
 from rayrdma.replication.serde.values import check_copyable
 from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES
 from rayrdma.replication.state_machine.execution import THREAD_REMEDY, StrayThreads
+from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
 from rayrdma.replication.state_machine.outcomes import outcome_of, with_all_results
 from rayrdma.replication.state_machine.step_inputs import weight_of
 
@@ -221,13 +223,14 @@ class Executor(Auditor):
     def execute(self, method: str, arguments: bytes, moment: Moment) -> bytes:
         if (outcomes := self._outcomes) is None:
             return self.replay(method, arguments, moment)
-        self._execution.cursor = None
+        self._execution.cursor, self._execution.acting_message = None, 0
         try:
             result, outcome = self.execute_first((method, arguments, moment))
-        except Replaced as replacement:
+        except Replaced as raised:
+            replacement = self._naming_message(raised)
             self.take_participants()
             if replacement.method == REFUSE:
-                self.on_refused(method, arguments)
+                self.on_refused((method, arguments, moment), replacement.error)
             self._replacements[moment.seed % POSITIONS_PER_SLOT] = replacement.with_traceback(None)
             result = self.machine.call(replacement.method, replacement.arguments, moment)
             outcome = None
@@ -243,6 +246,13 @@ class Executor(Auditor):
         outcomes.append(outcome)
         return result
 
+    def _naming_message(self, replacement: Replaced) -> Replaced:
+        """Return a refusal with the message that has done I/O, if any, so that its dispatcher does not repeat it."""
+        if not self._execution.acting_message or replacement.error is None:
+            return replacement
+        vars(replacement.error)[ACTING_MESSAGE] = self._execution.acting_message
+        return refusal(replacement.error)
+
     def _with_inputs(self, outcome: Outcome | None, moment: Moment) -> Outcome | None:
         """Return the outcome to log for a command that has inputs (S2)."""
         if self._execution.has_called_steps:  # a failover during the next command must not repeat these steps too
@@ -252,7 +262,7 @@ class Executor(Auditor):
         self.size += weight_of(moment.inputs)
         return replace(outcome, inputs=moment.inputs)
 
-    def on_refused(self, method: str, arguments: bytes) -> None:
+    def on_refused(self, command: Call, error: BaseException | None) -> None:
         """React to a call in whose place this leader logs a refusal."""
 
     def execute_first(self, command: Call) -> tuple[bytes, Outcome | None]:
@@ -311,8 +321,9 @@ class Executor(Auditor):
         """Execute a call, and record what it has done."""
         execution = self._execution
         assumed_effect = "is replicated by state" if attempt.by_state else ""
-        # Answers are discarded if their command is refused after an effect, so only one that the hook sees counts.
-        execution.effect = "" if attempt.info.method == SETTLE else assumed_effect
+        # Accepted work ends if its command is refused after an effect, so only one that is seen or declared counts.
+        is_accepted = attempt.by_state and attempt.info.method.startswith((SETTLE, OUTBOX_PREFIX))
+        execution.effect = "" if is_accepted and not attempt.info.is_declared else assumed_effect
         execution.clock_ns = 0
         execution.other_results = []
         self._needs_state = False

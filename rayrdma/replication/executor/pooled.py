@@ -406,9 +406,9 @@ class PoolExecutor(Executor):
         except CodeUnavailable as error:
             raise missing_module_refusal(ImportError(f"the call was not executed, because {error}")) from None
 
-    def on_refused(self, method: str, arguments: bytes) -> None:
+    def on_refused(self, command: Call, error: BaseException | None) -> None:
         # A logged refusal names no member, so one whose calls are all refused would expire while it is in use.
-        if (call := self.describe(method, arguments)) is not None:
+        if (call := self.describe(command[0], command[1])) is not None:
             self._pool.recently_used.update(record.origin for record in self._records(call[1]) if record.ttl)
 
     def _check_may_stay(self, record: MemberRecord, moment: Moment) -> None:

@@ -315,7 +315,11 @@ class ActorMachine:
             )
             is_own = not command.sender
             self._addresses = command.addresses
-            result = self.outbox.receive(command, lambda message: self._execute_message(message, next(moments), is_own))
+            result = self.outbox.receive(
+                command,
+                lambda message: self._execute_message(message, next(moments), is_own),
+                self.execution.ends_delivery,
+            )
         elif isinstance(command, Collect):
             result = self.outbox.collect(command, moment.time_ns)
             if self.execution.is_first and not self.execution.is_replay:

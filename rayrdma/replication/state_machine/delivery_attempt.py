@@ -25,7 +25,7 @@ class Outcome(Record, frozen=True):
     """The result of delivering a `Receive`, which the dispatcher passes to `attempt_commands`.
 
     Attributes:
-        receipts: a receipt for each message, or none at all if this attempt certainly completed none of them.
+        receipts: a receipt for each of the first messages. This attempt has certainly completed none of the others.
         last: whether to end the attempt.
     """
 

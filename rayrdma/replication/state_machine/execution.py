@@ -107,6 +107,7 @@ class Execution:
         is_first: whether the leader is executing a command whose outcome it will log.
         effect: the first thing that the command did outside the process, as a verb phrase such as ``"opens a file"``;
             empty if there was none.
+        acting_message: the number of the message that has had that effect; 0 if the command has delivered none.
         blocks_effects: whether such an action raises an error instead, as it must while coroutines are restored.
         is_muted: whether the leader stops such an action, because a refused tick may have done it already (W7).
         clock_ns: the latest time that the command's clock has reached, in nanoseconds of log time; 0 if the command has
@@ -135,6 +136,7 @@ class Execution:
     new_guard: ClassVar[Callable[[Execution], Watch] | None] = None
 
     __slots__ = (
+        "acting_message",
         "blocks_effects",
         "call_news",
         "clock_ns",
@@ -165,6 +167,7 @@ class Execution:
         self.is_first = False
         self.digest_work = WorkMeter()
         self.effect = ""
+        self.acting_message = 0
         self.blocks_effects = False
         self.is_muted = False
         self.clock_ns = 0
@@ -188,6 +191,18 @@ class Execution:
     def add_guard(self) -> None:
         """Stop the user's code from now on before it reaches anything unknown."""
         self.guard = Execution.new_guard and Execution.new_guard(self)
+
+    def ends_delivery(self, number: int) -> bool:
+        """Return whether the leader's command ends with the message that has just run.
+
+        A refusal must not undo another message's I/O, which would then be repeated. Nobody replays such a command: one
+        with an effect logs the state, and one with a change outside the instance is refused (E8).
+        """
+        if self.watch is None or self.is_replay:
+            return False
+        has_changed = self.watch.has_changed()
+        self.acting_message = number if self.effect else 0
+        return has_changed or bool(self.effect)
 
     @property
     def has_called_steps(self) -> bool:

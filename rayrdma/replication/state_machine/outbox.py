@@ -32,6 +32,7 @@ Rules:
 
 from __future__ import annotations
 
+import math
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
@@ -412,26 +413,36 @@ class Outbox:
             text = f"{called}: {receipt.error[:300]}"
             self.failures = [*(other for other in self.failures if other != text), text][-MAX_RECENT_FAILURES:]
 
-    def receive(self, command: Receive, call: Callable[[Message], Receipt]) -> list[Receipt]:
-        """Execute `Receive`, and return a receipt for each of its messages. ``call`` executes one message."""
-        if command.sender:
-            return self._inbox.receive(command, lambda messages: [*map(call, messages)])
-        return self._inbox.receive(command, lambda messages: self._receive_own(messages, call))
+    def receive(
+        self, command: Receive, call: Callable[[Message], Receipt], is_last: Callable[[int], bool] = lambda _: False
+    ) -> list[Receipt]:
+        """Execute `Receive`, and return a receipt for each of its messages up to the last one.
 
-    def _receive_own(self, messages: list[Message], call: Callable[[Message], Receipt]) -> list[Receipt]:
-        """Execute the actor's messages to itself, skipping cancelled ones (M6).
+        The actor's messages to itself are skipped if they are cancelled, even by an earlier one of the batch (M6).
 
-        A message may also be cancelled by an earlier message of the same batch.
+        Args:
+            call: executes one message.
+            is_last: gets the number of a message that has just run, and returns whether the others must wait.
         """
-        receipts = []
-        try:
+        last: float = math.inf
+
+        def execute(messages: list[Message]) -> list[Receipt]:
+            nonlocal last
+            receipts = []
             for message in messages:
-                if self._is_due(message.number):
-                    self._executing_number = message.number
+                if command.sender or self._is_due(message.number):
+                    self._executing_number = 0 if command.sender else message.number
                     receipts.append(call(message))
+                    if is_last(message.number):
+                        last = message.number
+                        break
+            return receipts
+
+        try:
+            receipts = self._inbox.receive(command, execute)
         finally:
             self._executing_number = 0
-        return receipts
+        return [receipt for receipt in receipts if receipt.number <= last]
 
     def _is_due(self, number: int) -> bool:
         due = self.due.get(ITSELF, ())

@@ -223,6 +223,8 @@ class Collect(Record, frozen=True):
 class Receive(Record, frozen=True):
     """A command to the receiver: execute the messages that are not duplicates, and return a receipt for every message.
 
+    The leader may end it after any message. The later ones get no receipt then, and have not been executed.
+
     Attributes:
         sender: the key under which the receiver tracks the sender; empty if the actor sent the messages to itself.
         addresses: the exact addresses of the sender and of the receiver, for calls that are suspended.

@@ -66,9 +66,11 @@ class Host(Protocol):
 
 
 class StepWatcher(Protocol):
-    """Observes the steps of tasks in one process. Unlike a `Host`, it must not change the state."""
+    """Observes the steps of tasks in one process. If it changes the state, it must prevent a replay."""
 
-    culprit: int | None
+    @property
+    def culprit(self) -> object:
+        """What has made the command's refusal certain; None if nothing has."""
 
     def before_step(self, task: Task) -> None:
         """Record that a task's coroutine is about to run."""
@@ -76,7 +78,13 @@ class StepWatcher(Protocol):
     def after_step(self, children: list[int]) -> None:
         """Record that the step has ended, and has created the tasks with these numbers."""
 
-    def check_refusal(self, is_task: bool) -> None:
+    def on_callback(self, handle: asyncio.Handle) -> None:
+        """Record that a callback has become due."""
+
+    def run_callback(self, handle: asyncio.Handle) -> None:
+        """Run a callback that is due, or skip it."""
+
+    def check_refusal(self) -> None:
         """Set `culprit` if the step or the callback that has just run makes the command's refusal certain."""
 
 
@@ -190,14 +198,16 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
                 handle: Any = ready.popleft()
                 if handle.cancelled():
                     continue
-                if is_task := type(getattr(handle._callback, "__self__", None)) is Task:  # it reports its own step
+                if type(getattr(handle._callback, "__self__", None)) is Task:  # it reports its own step
                     handle._run()
-                else:
+                elif watcher is None:
                     self.host.run_user_code(handle._run)
+                else:
+                    watcher.run_callback(handle)
                 if self._interruption is not None:
                     raise self._interruption
                 if watcher is not None:
-                    watcher.check_refusal(is_task)
+                    watcher.check_refusal()
         return not ready
 
     def finalize_generator(self, generator: Any) -> None:
@@ -275,6 +285,7 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
                 if task.coroutine is not None:
                     # A ``finally`` block can reset a context variable only in the task's own context.
                     task.context.run(_discard_with_variables, task.coroutine, variables)
+                state_of(task).origin = None  # otherwise the finalizers of its arguments would run at any time
             for generator in [*self.loaded_frames]:  # one that is part of a cycle would be collected at any time
                 close_coroutine(generator)
         finally:
@@ -324,9 +335,11 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
         return (self._last_time_ns if self.host is None else int(self.host.now_ns(is_reading))) / 1e9
 
     def call_soon(self, callback: Any, *args: Any, context: Any = None) -> Any:
-        if type(getattr(callback, "__self__", None)) is asyncio.Task:
+        if (owner := type(getattr(callback, "__self__", None))) is asyncio.Task:
             raise UsageError("a replicated method cannot instantiate asyncio.Task; use asyncio.create_task")
         self.ready.append(handle := asyncio.Handle(callback, args, self, self._within_actor(context)))
+        if owner is not Task and self.watcher is not None:
+            self.watcher.on_callback(handle)
         return handle
 
     def call_soon_threadsafe(self, callback: Any, *args: Any, context: Any = None) -> Any:

@@ -22,10 +22,13 @@ from tests.actors.replicated.watch import (
     test_cleanup,
     test_cost,
     test_documents,
+    test_garbage,
     test_guard,
     test_holdings,
     test_hook,
     test_process_values,
+    test_refused_messages,
+    test_refused_wakeups,
     test_threads,
 )
 from tests.simulation.mutants.mutant import Mutant
@@ -62,6 +65,9 @@ def with_monkeypatch(test, *args):
 
 
 spares_bystander = test_cleanup.test_a_call_that_a_refused_step_wakes_runs_once_and_to_its_end
+repeats_nothing = test_refused_wakeups.test_a_call_that_is_refused_after_a_wait_is_cancelled_and_repeats_nothing
+finalizes_once = test_garbage.test_a_finalizer_runs_once_while_its_method_waits
+mails_once = test_refused_messages.test_only_the_message_at_fault_fails_and_none_repeats_its_io
 undoes_stock = test_holdings.test_so_is_one_of_a_class_attribute_or_a_default
 SCENARIOS = {
     "replaced_hook": partial(is_refused, "replacing_for_a_while"),
@@ -90,6 +96,19 @@ SCENARIOS = {
     ),
     "verdict_order": test_cleanup.test_a_call_whose_io_is_rolled_back_for_another_is_cancelled_and_repeats_nothing,
     "acting_bystander": test_cleanup.test_a_call_whose_io_is_rolled_back_for_another_is_cancelled_and_repeats_nothing,
+    "repeated_callback": partial(repeats_nothing, "done_callback", "timer"),
+    "callback_for_ever": test_refused_wakeups.test_a_callback_is_skipped_only_once,
+    "cancelled_future": test_refused_wakeups.test_the_cancellation_of_a_future_does_not_repeat_its_callback,
+    "task_of_a_callback": partial(repeats_nothing, "task_of_callback", "timer"),
+    "refused_result": partial(repeats_nothing, "cleanup", "step"),
+    "discarded_result": partial(
+        test_refused_wakeups.test_a_callback_that_another_call_rolls_back_is_skipped_whole, "step"
+    ),
+    "cycle_of_a_waiting_call": partial(finalizes_once, "at_once", "object"),
+    "early_collection": test_garbage.test_a_collection_after_the_method_does_not_hide_its_finalizer,
+    "discarded_cycle": partial(finalizes_once, "keeping_a_cycle", "object"),
+    "later_message": test_refused_messages.test_a_message_is_not_blamed_for_the_change_of_an_earlier_one,
+    "retried_message": partial(mails_once, "", "write change", "another"),
     "thread": partial(test_threads.test_a_change_on_a_thread_is_refused_and_undone, "threaded"),
     "thread_of_a_logger": partial(test_threads.test_the_threads_of_a_step_or_a_logger_may_change_a_global, "logging"),
     "inside_a_hook": test_guard.test_a_copy_that_is_discarded_inside_a_hook_has_no_effect,
