@@ -140,8 +140,8 @@ tell([result.verdicts, result.retries])
 def test_it_uses_a_node_that_joins_and_repeats_only_the_point_of_a_lost_one(tmp_path):
     (tmp_path / "gated.py").write_text(GATED)
     with hosts.machines(BARE="1"):
-        for machine in "01":
-            hosts.on_machines("join", machine, **hosts.NOTICING)
+        hosts.on_machines("join", "0", "--include-dashboard=false", **hosts.NOTICING)
+        hosts.on_machines("join", "1")
         first, starts, summary = hosts.run("-c", ELASTIC, str(tmp_path))
     assert summary == [{"decided": 6}, 1]
     assert sorted(machine for _, machine in first) == ["0", "1", "2"]
