@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+from urllib.error import HTTPError
 from urllib.parse import unquote
 
 import pytest
@@ -81,8 +82,13 @@ def test_a_scrape_has_the_metrics_of_names_that_are_not_ascii(authenticated):
         ("objects", "kind", "__main__.Crème"),
     }
 
-    def scraped():
-        return {(metric.removeprefix("ray_rayrdma_"), label, unquote(value)) for metric, label, value in scrape([port])}
+    def missing():
+        try:
+            found = scrape([port])
+        except HTTPError as error:  # Ray's agent may fail one scrape on a busy host, and Prometheus then retries too
+            with error:
+                return {f"{error}: {error.read()}"}
+        return wanted - {(name.removeprefix("ray_rayrdma_"), label, unquote(value)) for name, label, value in found}
 
     (script := authenticated / "program.py").write_text(PROGRAM, encoding="utf-8")
     with head(authenticated, "--include-dashboard=false", *ports) as address:
@@ -91,6 +97,6 @@ def test_a_scrape_has_the_metrics_of_names_that_are_not_ascii(authenticated):
         with subprocess.Popen([sys.executable, script], text=True, **options) as program:
             try:
                 assert program.stdout.readline() == "ready\n"
-                wait_until_gone(lambda: wanted - scraped())
+                wait_until_gone(missing)
             finally:
                 program.communicate("\n")
