@@ -15,8 +15,10 @@ CHART_WIDTH_PX, CHART_LEFT_MARGIN_PX, CHART_RIGHT_MARGIN_PX, CHART_TOP_MARGIN_PX
     205,
     40,
     30,
-    38,
+    44,
 )
+LABEL_WIDTH_PX = 60
+"""The widest label of a time. If a cross is closer than this to the median, its label goes below the line."""
 
 
 def draw_latencies(latencies: Sequence[Latency], kills: Sequence[Kill]) -> str:
@@ -58,6 +60,7 @@ def draw_latencies(latencies: Sequence[Latency], kills: Sequence[Kill]) -> str:
         if protocol in killed:
             at = x(killed[protocol])
             parts.append(element("path", "kill", d=f"M{at - 5} {y - 5}l10 10m-10 0l10 -10"))
-            parts.append(words(seconds(killed[protocol]), at, y - 9))
+            is_near_median = abs(at - x(p50)) < LABEL_WIDTH_PX
+            parts.append(words(seconds(killed[protocol]), at, y + 16 if is_near_median else y - 9))
     title = "Time to the first decision on Ray, by protocol"
     return f'<svg viewBox="0 0 {CHART_WIDTH_PX} {bottom + 6}" role="img" aria-label="{title}">{"".join(parts)}</svg>'

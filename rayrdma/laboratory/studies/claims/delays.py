@@ -12,6 +12,7 @@ import msgspec
 
 from rayrdma.laboratory.experiment import Experiment
 from rayrdma.laboratory.faults.plan import Crash, Fault
+from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.laboratory.simulator.engine import simulate
 from rayrdma.model.operations import OPERATION_NAMES
 from rayrdma.model.trace import Decided, Event, Issued, Sent
@@ -44,7 +45,7 @@ message takes 10 delays and the next one 12. Ben-Or has no leader, and its figur
 
 
 class DelaysMeasured(msgspec.Struct, frozen=True):
-    """The delays of one protocol, run with its default number of processes and three memories.
+    """The delays of one protocol, run with its default numbers of processes and memories.
 
     Attributes:
         claimed: the expected delays in the common case.
@@ -57,6 +58,8 @@ class DelaysMeasured(msgspec.Struct, frozen=True):
     """
 
     protocol: str
+    processes: int
+    memories: int
     claimed: int
     common_case: int | None
     operations: dict[str, int]
@@ -68,17 +71,31 @@ class DelaysMeasured(msgspec.Struct, frozen=True):
 def measure_delays() -> Iterator[DelaysMeasured]:
     """Yield the measured delays of every protocol in `CLAIMED_DELAYS`."""
     for protocol, (claimed, claimed_take_over) in CLAIMED_DELAYS.items():
-        common_case, operations = _first_decision(protocol)
-        take_over, _ = _first_decision(protocol, Crash(process=0))
+        scenario = _scenario(protocol)
+        common_case, operations = _first_decision(scenario)
+        take_over, _ = _first_decision(_scenario(protocol, Crash(process=0)))
         holds = (common_case, take_over) == (claimed, claimed_take_over)
-        yield DelaysMeasured(protocol, claimed, common_case, operations, claimed_take_over, take_over, holds)
+        yield DelaysMeasured(
+            protocol,
+            scenario.n,
+            scenario.memories,
+            claimed,
+            common_case,
+            operations,
+            claimed_take_over,
+            take_over,
+            holds,
+        )
 
 
-def _first_decision(protocol: str, *faults: Fault) -> tuple[int | None, dict[str, int]]:
+def _scenario(protocol: str, *faults: Fault) -> Scenario:
     protocol_class = PROTOCOLS[protocol]
-    scenario = Experiment(
+    return Experiment(
         protocol_class, (1,) * protocol_class.usual_processes if protocol_class.binary else None, faults=faults
     ).scenario()
+
+
+def _first_decision(scenario: Scenario) -> tuple[int | None, dict[str, int]]:
     trace: list[Event] = next(simulate(scenario)).observation.trace
     for position, event in enumerate(trace):
         if isinstance(event, Decided):

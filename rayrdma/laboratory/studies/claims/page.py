@@ -25,6 +25,7 @@ from .bounds import BoundMeasured
 from .cells import MEASURED, RDMA_FULL, RDMA_SCALE, Cell, Row
 from .chart import draw_latencies
 from .findings import explain
+from .live import INPUTS
 from .table import Table, format_run_counts
 
 TALK = "RDMA: Provably More Powerful Communication"
@@ -53,12 +54,16 @@ def _head(table: Table) -> str:
         verdict = verdict_paragraph(f"All measurements match the claims: {format_run_counts(table)}.", True)
     else:
         verdict = verdict_paragraph("Some measurements do not match the claims: see the crosses.", False)
+    simulator = (
+        "in a simulator under an adversary that chooses delays, leaders and crashes "
+        f"(up to {table.schedules:,} schedules per bound)"
+    )
+    engines = [simulator] * bool(table.bounds) + ["with real processes on Ray"] * bool(table.latencies)
+    where = f" {', and '.join(engines)}" if engines else ""
     return (
         f"<header><h1>{TALK}, measured</h1>"
         '<p class="lead">The comparison table of the talk. Each cell has its claim and, below it, what running the '
-        "protocols showed: in a simulator under an adversary that chooses delays, leaders and crashes "
-        f"(up to {table.schedules:,} schedules per bound, or 1,000 with <code>--thorough</code>), and with real "
-        f"processes on Ray. There are n processes and m memories, and f of them fail.</p>{verdict}</header>"
+        f"protocols showed{where}. There are n processes and m memories, and f of them fail.</p>{verdict}</header>"
     )
 
 
@@ -138,14 +143,14 @@ def _bounds(table: Table) -> str:
     if not table.bounds:
         return ""
     heads = ["bound", ">n", ">m", ">processes crashed", ">memories crashed", ">Byzantine"]
-    heads += [f">{DECIDED}", f">{BLOCKED}", f">{VIOLATED}", "what it shows"]
+    heads += [">schedules", f">{DECIDED}", f">{BLOCKED}", f">{VIOLATED}", "what it shows"]
     rows: list[list[GridCell] | str] = []
     for protocol in dict.fromkeys(bound.protocol for bound in table.bounds):
         rows.append(f"`{protocol}")
         rows.extend(_bound(bound) for bound in table.bounds if bound.protocol == protocol)
     return collapsible(
         "At the bound, and one past it",
-        f"<p>{table.schedules:,} seeded schedules each, or a fifth of that for slow runs. At the bound, crashes "
+        "<p>Each schedule has its own seed, and slow configurations run fewer. At the bound, crashes "
         "happen at any moment, even between the operations of one step. Past the bound, they happen at the start. "
         "A Byzantine process follows an attack that applies to its protocol, chosen at random for each schedule. "
         "Past the bound it stays silent, equivocates if quorums are too small, or overwrites whatever it can. Every "
@@ -162,6 +167,7 @@ def _bound(bound: BoundMeasured) -> list[GridCell]:
         f"{bound.crashed_processes} of {bound.processes}",
         f"{bound.crashed_memories} of {bound.memories}" if bound.memories else "-",
         f"{bound.byzantine} of {bound.processes}" if bound.byzantine else "-",
+        f"{bound.schedules:,}",
         *(f"{bound.verdicts.get(verdict, 0):,}" for verdict in (DECIDED, BLOCKED, VIOLATED)),
         (f"{bound.topology}: {_why(bound)}" if bound.topology else _why(bound), bound.holds),
     ]
@@ -173,10 +179,9 @@ def _why(bound: BoundMeasured) -> str:
     if not bound.why:
         return f"all decide; in {bound.all_crashed:,} schedules every planned crash happened"
     if bound.disagreements:
-        return (
-            f"two decisions in {bound.disagreements:,} schedules, a broken invariant in the other violated ones; "
-            f"seed {bound.seed}: {bound.why}"
-        )
+        others = bound.verdicts.get(VIOLATED, 0) - bound.disagreements
+        broken = f", another check violated in {others:,} more" if others > 0 else ""
+        return f"two decisions in {bound.disagreements:,} of them{broken}; seed {bound.seed}: {bound.why}"
     return explain(bound)
 
 
@@ -217,17 +222,20 @@ def _delays(table: Table) -> str:
     rows: list[list[GridCell]] = [
         [
             measured.protocol,
+            str(measured.processes),
+            str(measured.memories),
             *_trips(measured.claimed, measured.common_case),
             *_trips(measured.claimed_take_over, measured.take_over),
             ", ".join(format_count(count, kind) for kind, count in measured.operations.items()),
         ]
         for measured in table.delays
     ]
-    heads = ["`protocol", ">claimed", ">counted", ">round trips", ">failover, claimed", ">counted", ">round trips"]
+    heads = ["`protocol", ">n", ">m", ">claimed", ">counted", ">round trips"]
+    heads += [">failover, claimed", ">counted", ">round trips"]
     return collapsible(
         "Delays to the first decision",
-        "<p>Three processes and three memories; each one-way trip takes one delay. The first columns show the best "
-        "case. The failover columns show what a new leader needs after a crash, counted from its election.</p>",
+        "<p>Each one-way trip takes one delay. The first columns show the best case. The failover columns show what "
+        "a new leader needs after a crash, counted from its election.</p>",
         grid([*heads, "issued by the first to decide"], rows),
     )
 
@@ -244,6 +252,7 @@ def _live(table: Table) -> str:
     latencies: list[list[GridCell]] = [
         [
             latency.protocol,
+            f"{latency.rounds:,}",
             (" or ".join(sorted(latency.delays, key=int)), latency.holds),
             *("-" if value is None else seconds(value) for value in (latency.p50, latency.p99)),
             ", ".join(latency.transports) or "-",
@@ -267,13 +276,13 @@ def _live(table: Table) -> str:
     )
     return collapsible(
         "On Ray, with real processes",
-        f"<p>Three process actors and three memory actors on this host, {table.latencies[0].rounds} rounds on "
-        "the same actors; times run from the call of the protocol to the decision, in the first process to decide.</p>",
+        f"<p>{len(INPUTS)} process actors, and the memory actors that a protocol needs, run all of its rounds. Times "
+        "run from the call of the protocol to the decision, in the first process to decide.</p>",
         figure(draw_latencies(table.latencies, table.kills), caption),
-        grid(["`protocol", ">delays", ">p50", ">p99", "memories over", "messages over"], latencies),
+        grid(["`protocol", ">rounds", ">delays", ">p50", ">p99", "memories over", "messages over"], latencies),
         "<h3>The leader killed in mid-round</h3>"
-        "<p>Its process gets SIGKILL right after its second write or message. Its heartbeats stop, another process is "
-        "elected automatically, and the survivors decide.</p>",
+        "<p>Process p0 gets SIGKILL right after the operation that the table names, and its heartbeats stop. If the "
+        "protocol needs a leader, another process is elected automatically.</p>",
         grid(["`protocol", "`killed", ">after", ">delays", "survivors decided"], kills),
     )
 
