@@ -34,7 +34,8 @@ PRINT_STYLE: Any = STYLE | {
 }
 COLOURS = "#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#222222", "#56b4e9", "#8c6d31"
 """Okabe and Ito's palette for colour-blind readers, with brown for its yellow. Markers differ too, for grey print."""
-MARKERS = "o", "s", "^", "D", "P", "X", "<", ">", "h", "p", "*", "d", "H"
+MARKERS = "o", "s", "D", "P", "X", "*", "p", "d", "h"
+"""The markers of series. None is a triangle, which marks a bound."""
 DASHES = "-", "--", ":", "-."
 PAGE_WIDTH_IN, SINGLE_WIDTH_IN = 7.0, 4.6
 LINE_HEIGHT_IN = 0.14

@@ -64,6 +64,12 @@ def test_the_share_is_drawn_against_the_crashes_with_the_bound():
     assert {x for x, _ in bound} == {0.4}
 
 
+def test_only_a_bound_is_a_triangle():
+    (axes,) = draw([row(protocol=f"protocol {number}", tolerated=4) for number in range(14)])["decided"].axes
+    triangles = [line for line in axes.lines if line.get_marker() in ("^", "v", "<", ">")]
+    assert [line.get_xdata()[0] for line in triangles] == [0.4] * 14
+
+
 def test_with_one_fraction_the_share_is_drawn_against_n():
     (axes,) = draw([row(), row("blocked", n=20)])["decided"].axes
     assert curves(axes) == [[(10, 1), (20, 0)]]
