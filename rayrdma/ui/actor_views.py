@@ -19,7 +19,7 @@ from rayrdma.ui.readings import Reading
 
 LISTED_ACTORS, LISTED_MEMBERS = 20, 10
 NO_STATUS, STALE, UNCONFIRMED, LOADING, STOPPED = "no status", "stale", "unconfirmed", "loading", "stopped"
-STYLES = {
+STYLES: dict[str, str] = {
     **dict.fromkeys((Health.NO_QUORUM, Health.NO_LEADER, NO_STATUS, STALE), ".bad"),
     **dict.fromkeys((Health.DEGRADED, Health.WARNINGS), ".warning"),
     **dict.fromkeys((UNCONFIRMED, LOADING, STOPPED), ""),
@@ -118,7 +118,7 @@ def _entry(name: str, statuses: Statuses) -> _Entry:
         return _Entry(name, Reading(None, statuses.problem), verdict, [])
     status = statuses.value[0]
     health, warnings = diagnose(status)
-    verdict: str = health
+    verdict = str(health)
     if statuses.problem:
         verdict = STALE
     elif statuses.age_s is not None and status.whole:  # the read may be late because the leader has just failed

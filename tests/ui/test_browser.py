@@ -92,9 +92,10 @@ def test_a_workflow_is_found_and_still_counts_after_the_death_of_all_replicas(sh
         tab.call("Page.navigate", url=f"{url}&find=order-17")
         see(tab, "#calls", "order-17")
         see(tab, "#actors", "healthy")
-        for replica in wait_for(lambda: (status := shop.status()).whole and status).replicas.values():
+        status = wait_for(lambda: (status := shop.status()).whole and status, "all replicas")
+        for replica in status.replicas.values():
             os.kill(replica.pid, signal.SIGKILL)
-            killed = f"pid {replica.pid}"
+        killed = f"pid {status.leader.pid}"
         tab.call("Page.navigate", url=url)
 
         def has_recovered():
