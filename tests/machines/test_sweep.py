@@ -1,7 +1,5 @@
 """Sweeps on three nodes, while their driver is killed, and while nodes join and leave."""
 
-from collections import Counter
-
 import pandas
 import pytest
 
@@ -146,5 +144,4 @@ def test_it_uses_a_node_that_joins_and_repeats_only_the_point_of_a_lost_one(tmp_
     assert summary == [{"decided": 6}, 1]
     assert sorted(machine for _, machine in first) == ["0", "1", "2"]
     (lost,) = (point for point, machine in first if machine == "1")
-    calls = Counter(point for point, _ in starts)  # a complete run calls `tolerates` several times
-    assert len({count - (point == lost) for point, count in calls.items()}) == 1, calls
+    assert sorted(point for point, _ in starts) == sorted([*"123456", lost])
