@@ -5,7 +5,7 @@ from __future__ import annotations
 from rayrdma import Observation, Protocol, Record, Value, Violation
 from rayrdma.events import Noted
 
-CULPRIT, LAST_HOP = 3, 54
+FAULTY_HOP, LAST_HOP = 34, 54
 SPARE = 17
 """The token skips this process, so it may crash."""
 
@@ -27,7 +27,7 @@ def conserved(observation: Observation) -> Violation | None:
 
 
 class Relay(Protocol):
-    """Passes 100 coins around a ring, amid heartbeats. `CULPRIT` drops one in the first lap."""
+    """Passes 100 coins around a ring, amid heartbeats. One is dropped after `FAULTY_HOP`."""
 
     name = "relay"
     messages = (Token, Heartbeat)
@@ -53,4 +53,4 @@ class Relay(Protocol):
             if token.hops == LAST_HOP:
                 self.process.note("coins", token.coins)
             else:
-                self.process.send(following, Token(token.hops + 1, token.coins - (token.hops == CULPRIT)))
+                self.process.send(following, Token(token.hops + 1, token.coins - (token.hops == FAULTY_HOP)))

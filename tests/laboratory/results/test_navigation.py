@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma import Experiment, RunConfig, ScalingConfig
+from rayrdma import Experiment, RunConfig, ScalingConfig, make_topology
 from rayrdma.laboratory.faults.parsing import parse_crashes
 from rayrdma.laboratory.inputs.reference import parse_byzantine
 from rayrdma.laboratory.results.diagram import page
@@ -17,7 +17,7 @@ from rayrdma.laboratory.simulator.explore.hunt import Finding
 from rayrdma.laboratory.simulator.explore.play import read_play
 from rayrdma.model.trace import Delivered, Noted, Sent
 from tests.laboratory.results.browser import browsing
-from tests.laboratory.results.relay import CULPRIT, LAST_HOP, SPARE, Relay
+from tests.laboratory.results.relay import FAULTY_HOP, LAST_HOP, SPARE, Relay
 from tests.laboratory.results.test_timed_diagram import observed
 
 pytestmark = pytest.mark.browser
@@ -100,7 +100,7 @@ def reader(tab, tmp_path):
 
 @pytest.fixture
 def stale_read(reader):
-    play = read_play(f"protocol {REGISTER},writes_back=false\nmemories 0\n\n{STALE_READ}")
+    play = read_play(f'protocol {REGISTER},writes_back=false\ninputs ["v0","v1","v2"]\nmemories 0\n\n{STALE_READ}')
     reader.open(record_finding(Finding.of(play.case, play.run()), reader.folder).diagram)
     return reader
 
@@ -162,7 +162,7 @@ def test_an_explanation_has_its_lines_and_they_link_to_steps(stale_read):
 
 def test_every_decision_of_the_ring_attack_has_a_label(reader):
     attack = parse_byzantine(",".join(f"p{id}:two-neighbourhoods" for id in (0, 1, 5, 6)))
-    reader.run("mm-robust-paxos", 10, attack, "ring")
+    reader.run("mm-robust-paxos", 10, attack, make_topology("ring", processes=10))
     labels = sorted(text for text in reader.each(".spacetime .event") if text.startswith("decides"))
     assert labels == ["decides 'another'"] * 3 + ["decides 'v0'"] * 3
     assert reader.tooltip("#violation").startswith("The violation first shows here: p7 decides 'v0'")
@@ -195,7 +195,7 @@ def test_the_causes_of_an_event_are_what_happened_before_it(reader):
     message = 'each.textContent.split("\'")[1]'
     assert reader.each(".stroke:has(> :not(title, .omitted))", message) == ["first", "aside", "reply"]
     assert reader.each(".stroke:has(.chain)", message) == ["first", "reply"]
-    assert reader.each("#chain a") == ["step 7", "step 3", "step 1"]
+    assert reader.each("#chain a") == ["step 6", "step 3", "step 1"]
 
 
 def test_a_cause_leads_through_a_memory(reader):
@@ -226,8 +226,8 @@ def test_among_50_000_events_a_crash_is_found_and_a_violation_leads_back_to_its_
 
     reader.tab.click("#to-violation")
     reader.choose("filter", "causes")
-    for hops in range(LAST_HOP - 1, CULPRIT - 1, -1):
+    for hops in range(LAST_HOP - 1, FAULTY_HOP - 1, -1):
         reader.press("c")
         assert re.fullmatch(rf"p\d+ hears from p\d+: Token\({hops}, \d+\)", reader.present)
         assert reader.sees("#cursor")
-    assert reader.each("#doing") == ["p3 hears from p2: Token(3, 100). p3 sends to p4: Token(4, 99)."]
+    assert reader.each("#doing") == ["p5 hears from p4: Token(34, 100). p5 sends to p6: Token(35, 99)."]
