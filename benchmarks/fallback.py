@@ -8,20 +8,29 @@ It uses the cluster at RAY_ADDRESS, whose ports must be open. As root, this emul
 """
 
 import statistics
+import time
 
 from rayrdma import Experiment, RunConfig, ScalingConfig
+from rayrdma.actors.laboratory.coordinator import Coordinator
 from rayrdma.actors.ray_support.cluster import ray_session
+from rayrdma.laboratory.results.result import summarize_round
 
-ROUNDS = 200
+SECONDS = 10
+MIN_ROUNDS = 5
 TRANSPORTS = "tcp", "ray-channel"
 PROTOCOLS = {"protected-memory-paxos": "memory operations", "paxos": "messages"}
 
 
 def first_decisions_ms(protocol: str, transport: str) -> list[float]:
-    config = RunConfig("ray", transport, rounds=ROUNDS)
-    result = Experiment(protocol, scaling=ScalingConfig(machines=3), run=config).run()
-    assert (result.verdict, result.fallbacks) == ("decided", []), result
-    return [1000 * each.first_decision_seconds for each in result.round_log]
+    scenario = Experiment(protocol, scaling=ScalingConfig(machines=3), run=RunConfig("ray", transport)).scenario()
+    times = []
+    with Coordinator.start(scenario) as coordinator:
+        assert not coordinator.fallbacks, coordinator.fallbacks
+        deadline = time.monotonic() + SECONDS
+        while time.monotonic() < deadline or len(times) < MIN_ROUNDS:
+            summary = summarize_round(coordinator.run_round(len(times) + 1), live=True)
+            times.append(1000 * summary.first_decision_seconds)
+    return times
 
 
 if __name__ == "__main__":
@@ -29,5 +38,5 @@ if __name__ == "__main__":
     with ray_session():
         for name, uses in PROTOCOLS.items():
             samples = (first_decisions_ms(name, transport) for transport in TRANSPORTS)
-            cells = (f"{statistics.median(ms):.1f} / {statistics.quantiles(ms, n=100)[-1]:.1f}" for ms in samples)
+            cells = (f"{statistics.median(ms):.1f} / {sorted(ms)[len(ms) * 99 // 100]:.1f}" for ms in samples)
             print(f"| `{name}`, by {uses} | {' | '.join(cells)} |", flush=True)
