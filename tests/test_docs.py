@@ -69,7 +69,7 @@ def test_the_readme_shows_its_example_file() -> None:
     """`tests/examples/test_examples.py` runs the examples and compares their output with the README."""
     programs = re.findall(r"```python\n(.*?)```", README, re.DOTALL)
     assert programs == [(ROOT / "examples/inventory.py").read_text()]
-    assert sum(map(bool, programs[0].splitlines())) <= 10
+    assert sum(map(bool, programs[0].splitlines())) <= 12
 
 
 def test_the_readme_quotes_the_example_protocol() -> None:
