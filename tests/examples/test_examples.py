@@ -30,10 +30,12 @@ def run(name: str, folder: Path, *arguments: str) -> str:
     return finished.stdout
 
 
-@pytest.fixture
-def own_ray(authenticated: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """For an example that starts a Ray of its own."""
-    monkeypatch.setenv("RAY_TMPDIR", str(authenticated))
+def run_on_shared_ray(name: str, folder: Path, *arguments: str, then: str = "") -> str:
+    """Run an example without the Ray that it would start. The shared one has one node, so its PIDs are safe to use."""
+    text = (EXAMPLES / name).read_text().replace('ray.init("local")', "").replace('ray.init("local", ', "ray.init(")
+    (folder / name).write_text(text + then)
+    (here := folder / "here").mkdir()
+    return run(str(folder / name), here, *arguments)
 
 
 def test_an_example_that_kills_another_process_joins_no_cluster() -> None:
@@ -135,12 +137,9 @@ def test_what_survives_its_processes(on_ray: str, name: str, says: list[str], tm
 
 @pytest.mark.live
 def test_the_readme_shows_the_output_of_its_example(on_ray: str, tmp_path: Path) -> None:
-    program = tmp_path / "inventory.py"
-    on_shared_ray = (EXAMPLES / program.name).read_text().replace('ray.init("local")', "")  # which saves its start
-    program.write_text(on_shared_ray + "inventory.stop()\n")
-    (here := tmp_path / "here").mkdir()
+    output = run_on_shared_ray("inventory.py", tmp_path, then="inventory.stop()\n")  # that Ray outlives it
     # Ray's report of the killed worker can share a line with the example's output.
-    lines = re.findall(r"apples after the kill: \d+", run(str(program), here))
+    lines = re.findall(r"apples after the kill: \d+", output)
     assert lines == ["apples after the kill: 3"]
     assert "\n".join(["$ python examples/inventory.py", *lines, "```"]) in (ROOT / "README.md").read_text("utf-8")
 
@@ -167,7 +166,10 @@ def test_a_replay_buffer_survives_its_cluster(private: tuple[str, Path], tmp_pat
 
 @pytest.mark.slow
 @pytest.mark.live
-def test_orders_are_charged_shipped_and_reminded_of(own_ray: None, tmp_path: Path) -> None:
+def test_orders_are_charged_shipped_and_reminded_of(
+    authenticated: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("RAY_TMPDIR", str(authenticated))  # each run starts a Ray of its own
     here = tmp_path / "here"
     here.mkdir()
     shop = str(tmp_path / "shop")
@@ -188,8 +190,8 @@ def test_a_scheduler_finishes_across_a_kill_and_a_restart_of_ray(private: tuple[
 
 @pytest.mark.slow
 @pytest.mark.live
-def test_an_agent_finishes_across_a_kill_and_repeats_no_request(own_ray: None, tmp_path: Path) -> None:
-    assert re.findall(r"(?:model|agent|person, after the kill): .*", run("agent.py", tmp_path)) == [
+def test_an_agent_finishes_across_a_kill_and_repeats_no_request(on_ray: str, tmp_path: Path) -> None:
+    assert re.findall(r"(?:model|agent|person, after the kill): .*", run_on_shared_ray("agent.py", tmp_path)) == [
         "model: {'price_of': 'lamp'}",
         "model: {'question': 'May I refund $45?'}",
         "agent: May I refund $45?",
@@ -201,8 +203,8 @@ def test_an_agent_finishes_across_a_kill_and_repeats_no_request(own_ray: None, t
 
 @pytest.mark.slow
 @pytest.mark.live
-def test_a_web_service_loses_no_count(own_ray: None, tmp_path: Path) -> None:
-    said = run("quota.py", tmp_path, "300", str(free_port()))
+def test_a_web_service_loses_no_count(on_ray: str, tmp_path: Path) -> None:
+    said = run_on_shared_ray("quota.py", tmp_path, "300", str(free_port()))
     assert re.search(r"(?m)^300 of 300 requests were granted, 300 are counted; [1-9]\d* kills$", said), said
 
 
