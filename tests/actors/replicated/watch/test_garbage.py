@@ -59,13 +59,6 @@ def drop_in_cycle(values):
     cycle.append(cycle)
 
 
-class Collecting:
-    def __reduce__(self):
-        if gc.isenabled():
-            gc.collect()
-        return int, ()
-
-
 class Reports:
     async def at_once(self, kind, file):
         await asyncio.sleep(1)
@@ -105,7 +98,6 @@ class Reports:
 
     def before_a_collection(self, file):
         drop_in_cycle([create("object", file)])
-        return Collecting()
 
     async def holding(self, kind, steps):
         async def child(_):
@@ -129,7 +121,7 @@ def reports():
             cluster.kill_leader(actor)
             assert actor.ping() == "pong"
         gc.collect()
-        assert (os.fstat(file.fileno()).st_size, gc.isenabled()) == (1, True)
+        assert os.fstat(file.fileno()).st_size == 1
         assert all(each.exc_type is Discarded for each in ignored)
 
 
@@ -145,8 +137,18 @@ def test_a_finalizer_runs_once_while_its_method_waits(method, kind):
 
 
 def test_a_collection_after_the_method_does_not_hide_its_finalizer():
-    with reports() as (_, actor, file):
-        actor.before_a_collection(file)
+    def end(garbage, real_end=Garbage.end):
+        if gc.isenabled():  # as any allocation may
+            gc.collect()
+        return real_end(garbage)
+
+    with reports() as (_, actor, file), patch.object(Garbage, "end", end):
+        gc.enable()  # the simulator pauses it
+        try:
+            actor.before_a_collection(file)
+            assert gc.isenabled()
+        finally:
+            gc.disable()
 
 
 @pytest.mark.parametrize("kind", ["generator", "object", "finalize"])

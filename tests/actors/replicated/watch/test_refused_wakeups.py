@@ -199,7 +199,7 @@ def test_a_callback_that_another_call_rolls_back_is_skipped_whole(how):
     with orders() as (_, actor, file):
         guilty, innocent = actor.guilty_at_gate.remote(), actor.opening.remote(file, how)
         assert isinstance(outcome(ray.get, guilty, timeout=30), rayrdma.CallCancelled)
-        assert ray.get(innocent, timeout=30) == "done"
+        assert outcome(ray.get, innocent, timeout=30) == "done"
 
 
 def test_a_callback_is_skipped_only_once():
