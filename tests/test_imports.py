@@ -181,6 +181,7 @@ def test_what_the_simulator_runs_does_no_io() -> None:
         # The actor's own event loop uses asyncio's tasks and locks, and none of its I/O.
         **{f"replication/coroutines/event_loop/{name}.py": {"asyncio"} for name in ("loop", "refusals", "tasks")},
         **{f"replication/coroutines/{name}.py": {"asyncio"} for name in ("call_table", "comparison", "scheduler")},
+        "replication/coroutines/callbacks.py": {"asyncio"},  # to recognize a future
         "replication/coroutines/later_uses.py": {"asyncio"},  # to recognize a sleep
         **{f"replication/coroutines/{name}.py": {"asyncio"} for name in ("cancellation", "completions")},  # or a queue
         "replication/coroutines/dropping.py": {"asyncio"},  # to release locks and queues

@@ -20,7 +20,7 @@ from typing import Any, TypeVar
 from weakref import WeakKeyDictionary, WeakValueDictionary, finalize
 
 from rayrdma.replication.coroutines.event_loop.tasks import Task
-from rayrdma.replication.coroutines.event_loop.variables import reachable_from
+from rayrdma.replication.coroutines.variables import reachable_from
 from rayrdma.replication.serde.finalizers import has_users_finalizer, is_users_finalizer
 
 T = TypeVar("T")
@@ -39,7 +39,9 @@ class Garbage:
     def __init__(self, cls: type) -> None:
         self._cls = cls
         self.kinds: list[type | CodeType] = []
-        self._references = 0
+        self._references = self._unrelated = (
+            0  # all references to `kinds`, and how many of them are from no such object
+        )
         self._owner: Task | Garbage | None = None  # what is running; this object stands for all but tasks
         self._held_before: dict[Task | Garbage, set[int]] = {}  # the ids of the objects, by what has run in the command
         self._balances: WeakKeyDictionary[Task | Garbage, int] = WeakKeyDictionary()
@@ -57,6 +59,7 @@ class Garbage:
         if new := [each for each in kinds if id(each) not in known]:
             self.begin()
             self.kinds += new
+            self._unrelated = 0
             for each in _pending(new):
                 if type(each) is finalize:  # the one that is being set up is not pending yet
                     self._older_finalizers[id(each)] = each
@@ -77,7 +80,7 @@ class Garbage:
         loop = asyncio._get_running_loop()
         task = None if loop is None else asyncio.current_task(loop)
         owner = self._owner = task if isinstance(task, Task) else self
-        if not isinstance(owner, Task):
+        if not isinstance(owner, Task) or (self._references <= self._unrelated and self._balances.get(owner, 0) <= 0):
             self._held_before.setdefault(owner, set())
             return
         # A task also answers for what it has got from an argument, a queue or a snapshot. Others may free the rest.
@@ -96,6 +99,7 @@ class Garbage:
 
     def _settle(self) -> None:
         before, self._references = self._references, sum(map(getrefcount, self.kinds))
+        self._unrelated = min(self._unrelated, self._references)
         if (owner := self._owner) is not None and self._references != before:
             self._balances[owner] = self._balances.get(owner, 0) + self._references - before
 
@@ -125,6 +129,7 @@ class Garbage:
         if loose := pending.difference(*held.values()):
             gc.collect()  # unwatched, because it also finalizes what steps, reads and other actors have left
         remaining = loose & self._pending_ids() if loose else loose
+        self._unrelated = sum(map(getrefcount, self.kinds)) - len(pending) + len(loose - remaining)
         # Otherwise a reference that is no such object would cost a search after each step.
         for each in filter(self._balances.__contains__, suspects):
             self._balances[each] = min(self._balances[each], len(held.get(each, ())) + len(remaining))

@@ -167,10 +167,14 @@ class ProfileHook(Hook):
             return run_with_hook(self, function, args, kwargs)
         finally:
             self._verdicts, self._skipped, self._finished, self._passed = outer
-            # A collection before `undo_changes` would run the function's finalizers on this replica, unnoticed.
-            if verdicts.leftovers.garbage.kinds and self._verdicts.cls is object and gc.isenabled():
-                self._has_paused_collections = True
-                pause_collections()
+            if verdicts.leftovers.garbage.kinds and self._verdicts.cls is object:
+                self._pause_collections()
+
+    def _pause_collections(self) -> None:
+        """Keep a collection before `undo_changes` from running the function's finalizers on this replica, unnoticed."""
+        if self._execution.watch is self and gc.isenabled():  # no command ends for the guard of a copy
+            self._has_paused_collections = True
+            pause_collections()
 
     def _resume_collections(self) -> None:
         self._has_paused_collections = False

@@ -154,9 +154,10 @@ class RequestQueue:
             self._callbacks.setdefault(_identity(request), self.proposed.pop())
 
     def reject_waiting(self, answer: Any) -> None:
-        """Pass ``answer`` to the callback of every request that is ready to be proposed, and drop those requests."""
-        identities = dict.fromkeys(_identity(request) for request, _ in self.waiting)  # parts share one
-        self.waiting.clear()
+        """Pass ``answer`` to the callback of every command that is ready to be proposed, and drop those commands."""
+        kinds = Command, CommandPart  # the parts of a command share an identity
+        identities = dict.fromkeys(_identity(request) for request, _ in self.waiting if type(request) in kinds)
+        self.waiting = deque(each for each in self.waiting if type(each[0]) not in kinds)
         for callback in [self._callbacks.pop(identity) for identity in identities]:
             callback(answer)
 

@@ -169,7 +169,7 @@ class Sessions:
     ends_batch = False
     """Whether the request that a leader has just executed must be the last of its batch."""
     empties_queue = False
-    """Whether the senders of the requests that are queued behind that batch must retry them, to meet `is_held`."""
+    """Whether the senders of the commands that are queued behind that batch must retry them, to meet `is_held`."""
     executes_first = False
     """Whether `prepare` executes a batch. If it does, batches carry outcomes instead of periodic digests."""
     copies_in_background = False

@@ -6,9 +6,8 @@ the task, whose number is the same on every replica.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from rayrdma.replication.coroutines.by_id import task_with_id
 from rayrdma.replication.coroutines.call_table import CallOrigin
@@ -44,7 +43,7 @@ class Steps(NamedTuple):
     Attributes:
         stepped: the numbers of the tasks that have taken a step, and are older than the command.
         acted: the numbers of the tasks that answer for the steps with an outside effect, in order.
-        culprit: the task or the callback that answers for a change outside the instance; None if there is no change.
+        culprit: the task that answers for a change outside the instance, or else the callback; None without a change.
         spent: the callbacks that must not run again if the command is refused.
     """
 
@@ -84,16 +83,15 @@ class StepMarker:
         self._blamed: int | Callback = 0
         self._workflow = 0
         self._stepped: list[int] = []
-        self._acted: list[int | Callback] = []
+        self._acted: list[int] = []
+        self._callbacks: list[Callback] = []  # those that have had an effect, or have made such a change
         self.culprit: int | Callback | None = None
         self.skipped: list[Callback] = []
         self._earlier_effect = ""
 
     def steps(self) -> Steps:
         """Return what has run."""
-        acted = tuple(each for each in self._acted if isinstance(each, int))
-        spent = (each for each in (*self._acted, self.culprit, *self.skipped) if isinstance(each, Callback))
-        return Steps(tuple(self._stepped), acted, self.culprit, tuple(spent))
+        return Steps(tuple(self._stepped), tuple(self._acted), self.culprit, (*self._callbacks, *self.skipped))
 
     def before_step(self, task: Task) -> None:
         """Mark the task that answers for a step."""
@@ -108,9 +106,9 @@ class StepMarker:
             number = self._blamed if isinstance(self._blamed, int) else 0
             task = scheduler.loop.tasks.get(number, task)
         workflow = _workflow_of(scheduler, task)
-        self._workflow = state_of(workflow).number
+        self._workflow = workflow.number if workflow.number < self._first_new else 0
         aborted = scheduler.table.aborted
-        self._mark(number, number in aborted or self._workflow in aborted, scheduler.id_of(workflow))
+        self._mark(number, number in aborted or workflow.number in aborted, scheduler.id_of(workflow))
         if self._resumes_work:
             self._hide_effect()
 
@@ -122,11 +120,11 @@ class StepMarker:
         if children:
             self._creators |= dict.fromkeys(children, self._blamed)
 
-    def on_callback(self, handle: asyncio.Handle) -> None:
+    def on_callback(self, handle: Any) -> None:
         """Record what has made a callback due."""
         self._triggers[id(handle)] = self._blamed, self._workflow
 
-    def run_callback(self, handle: asyncio.Handle) -> None:
+    def run_callback(self, handle: Any) -> None:
         """Run a callback, unless it would repeat what it has done in a refused command."""
         scheduler = self._scheduler
         trigger, self._workflow = self._triggers.pop(id(handle), (0, 0))
@@ -152,14 +150,25 @@ class StepMarker:
         self._earlier_effect, self._execution.effect = self._execution.effect, ""
 
     def _blame_effect(self) -> None:
-        if self._execution.effect and self._blamed and self._resumes_work:
-            self._acted.append(self._blamed)
+        if self._execution.effect and self._resumes_work and (number := self._accuse()):
+            self._acted.append(number)
         self._execution.effect = self._earlier_effect or self._execution.effect
+
+    def _accuse(self) -> int:
+        """Return the number of the task that must end if what has just run is rolled back; 0 if there is none."""
+        if isinstance(self._blamed, int):
+            return self._blamed
+        self._callbacks.append(self._blamed)
+        return self._workflow  # it may wait for the callback, and must not end as if that had run
 
     def check_refusal(self) -> None:
         """Set `culprit` if the step or the callback that has just run has changed something outside the instance."""
-        if self._resumes_work and self._scheduler.has_changed_outside():
-            self.culprit = self._blamed
+        if self._resumes_work:
+            self._hide_effect()  # the check runs the finalizers that the step has left in cycles
+            has_changed = self._scheduler.has_changed_outside()
+            self._blame_effect()
+            if has_changed:
+                self.culprit = self._accuse() or self._blamed
 
 
 def ending_tick(scheduler: Scheduler, verdict: Verdict) -> Tick | None:

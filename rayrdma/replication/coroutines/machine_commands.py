@@ -26,7 +26,6 @@ from rayrdma.replication.coroutines.by_id import call_with_id, cancel_by_id, for
 from rayrdma.replication.coroutines.call_table import CallTable
 from rayrdma.replication.coroutines.event_loop.loop import ROUNDING_NS, ReplicatedLoop
 from rayrdma.replication.coroutines.event_loop.tasks import Task
-from rayrdma.replication.coroutines.event_loop.variables import with_finalizers
 from rayrdma.replication.coroutines.image import (
     Image,
     LoopRecord,
@@ -36,6 +35,7 @@ from rayrdma.replication.coroutines.image import (
 from rayrdma.replication.coroutines.protocol import THROUGH_RAY, CallSuspended, read_tick
 from rayrdma.replication.coroutines.scheduler import Scheduler, new_loop
 from rayrdma.replication.coroutines.tail import Tail
+from rayrdma.replication.coroutines.variables import with_finalizers
 from rayrdma.replication.serde.calls import pack_exception, raised_in
 from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.serde.values import dump

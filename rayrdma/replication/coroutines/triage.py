@@ -50,7 +50,7 @@ class Refusal(NamedTuple):
 
     @property
     def blames_callback(self) -> bool:
-        """Whether a callback is at fault. That is skipped next time, so no task has to be cancelled for it."""
+        """Whether a callback is at fault that belongs to no call. It is skipped next time, and no task is cancelled."""
         return isinstance(self.steps.culprit, Callback)
 
     def at_fault(self, suspects: Iterable[int]) -> frozenset[int]:

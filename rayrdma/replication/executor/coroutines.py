@@ -420,6 +420,7 @@ class CoroutineExecutor(StandAloneExecutor):
         # A restart would lose the planner's verdict, and the next leader would run the refused tasks again.
         if savepoint is None and self.machine.scheduler is not None and info.method in _RESUMING_COMMANDS:
             self._undo_last_command()
+            self.machine.is_uncopyable = False  # such a command only starts from a state that can be pickled
             return True
         return super()._undo(info, savepoint)
 

@@ -321,10 +321,10 @@ class Executor(Auditor):
         """Execute a call, and record what it has done."""
         execution = self._execution
         assumed_effect = "is replicated by state" if attempt.by_state else ""
-        # Accepted work ends if its command is refused after an effect, so only one that is seen or declared counts.
+        # Accepted work ends if its command is refused after an effect, so only one that the hook sees counts.
         is_accepted = attempt.by_state and attempt.info.method.startswith((SETTLE, OUTBOX_PREFIX))
-        execution.effect = "" if is_accepted and not attempt.info.is_declared else assumed_effect
-        execution.clock_ns = 0
+        execution.effect = "" if is_accepted else assumed_effect
+        execution.clock_ns, execution.is_by_state = 0, attempt.by_state
         execution.other_results = []
         self._needs_state = False
         watch = execution.watch = self._watch if attempt.info.is_user_code else None
@@ -440,7 +440,9 @@ class Executor(Auditor):
                 check_copyable(instance)
             except UsageError as error:
                 if self._undo(info, None):
-                    raise refusal_after_io(not_executed(type(instance), info.method, error)) from None
+                    refused = not_executed(type(instance), info.method, error)
+                    vars(refused)[HAS_EFFECT] = bool(self._execution.effect)
+                    raise refusal_after_io(refused) from None
 
     def _outcome_for_replay(
         self, attempt: Attempt, participants: Actors, findings: tuple[Finding, ...]

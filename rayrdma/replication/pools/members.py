@@ -211,7 +211,7 @@ class Member(ExecutionUnit):
 
     def _execute_message(self, message: Message, moment: Moment, is_own: bool) -> Receipt:
         # If this message is rolled back, that must not repeat the effect of an earlier one in the same command.
-        if self.execution.effect and self.history.commands and self.rolls_back and not self.execution.is_replay:
+        if self.execution.must_not_replay and self.history.commands and self.rolls_back:
             with suppress(UsageError):  # the command's check reports a state that cannot be pickled
                 self.set_checkpoint(self.pickled())
         return super()._execute_message(message, moment, is_own)

@@ -126,7 +126,7 @@ class AtomicMachine(ExecutionUnit):
             self.roll_back()
             raise
         # The command's next message may be rolled back, which must not replay this one.
-        if self.execution.has_dropped_inputs or (self.execution.effect and not self.execution.is_replay):
+        if self.execution.has_dropped_inputs or self.execution.must_not_replay:
             self.forget_calls()
         if self.checkpoint:  # an upgrade has dropped the history, and is never replayed
             self.remember(method, arguments, result)

@@ -105,6 +105,7 @@ class Execution:
         is_replay: whether the call has already run once: on the leader, or before a restore, rollback or trial.
             A replay prints nothing and does not really sleep.
         is_first: whether the leader is executing a command whose outcome it will log.
+        is_by_state: whether the leader has decided beforehand to replicate its latest command by state.
         effect: the first thing that the command did outside the process, as a verb phrase such as ``"opens a file"``;
             empty if there was none.
         acting_message: the number of the message that has had that effect; 0 if the command has delivered none.
@@ -147,6 +148,7 @@ class Execution:
         "guard",
         "has_started_calls",
         "has_started_thread",
+        "is_by_state",
         "is_first",
         "is_muted",
         "is_replay",
@@ -169,7 +171,7 @@ class Execution:
         self.effect = ""
         self.acting_message = 0
         self.blocks_effects = False
-        self.is_muted = False
+        self.is_muted = self.is_by_state = False
         self.clock_ns = 0
         self.logged_clock_ns = 0
         self.sources: Any = None
@@ -203,6 +205,11 @@ class Execution:
         has_changed = self.watch.has_changed()
         self.acting_message = number if self.effect else 0
         return has_changed or bool(self.effect)
+
+    @property
+    def must_not_replay(self) -> bool:
+        """Whether a rollback must not replay what the leader's command has done so far."""
+        return bool(self.effect or (self.is_by_state and self.is_first)) and not self.is_replay
 
     @property
     def has_called_steps(self) -> bool:

@@ -101,9 +101,7 @@ SCENARIOS = {
     "cancelled_future": test_refused_wakeups.test_the_cancellation_of_a_future_does_not_repeat_its_callback,
     "task_of_a_callback": partial(repeats_nothing, "task_of_callback", "timer"),
     "refused_result": partial(repeats_nothing, "cleanup", "step"),
-    "discarded_result": partial(
-        test_refused_wakeups.test_a_callback_that_another_call_rolls_back_is_skipped_whole, "step"
-    ),
+    "discarded_result": test_refused_wakeups.test_a_result_is_not_discarded_for_the_fault_of_a_call_that_it_wakes,
     "cycle_of_a_waiting_call": partial(finalizes_once, "at_once", "object"),
     "early_collection": test_garbage.test_a_collection_after_the_method_does_not_hide_its_finalizer,
     "discarded_cycle": partial(finalizes_once, "keeping_a_cycle", "object"),

@@ -88,3 +88,43 @@ def test_the_first_effect_of_a_message_beside_a_blocker_happens_once():
         _blocker = receiver.block.remote()
         receiver.get_done()
         assert (send(["write"]), receiver.get_done()) == ([0], [0])
+
+
+class Ledger:
+    def __init__(self):
+        self.entries, self.data = [], b""
+
+    def send_all(self, receiver, sizes):
+        for index, size in enumerate(sizes):
+            rayrdma.send(receiver.enter, index, size)
+
+    @rayrdma.by_state
+    def enter(self, index, size):
+        self.entries.append((index, repr(marker := Mailer()), marker))
+        self.data += bytes(size)  # a negative size raises
+
+    def clear(self):
+        self.data = b""
+
+    def get_entries(self):
+        return [index for index, *_ in self.entries]
+
+
+@pytest.mark.parametrize("options", [{}, {"pool": "ledgers"}])
+def test_the_rollback_of_a_message_replays_no_earlier_one_that_is_replicated_by_state(options):
+    sizes = [0, 0, 0, -1] * 6
+    with SimulatedCluster() as cluster:
+        receiver = rayrdma.replicated(atomic=True, **options)(Ledger).remote()
+        rayrdma.replicated(Ledger).remote().send_all(receiver, sizes)
+        cluster.advance(10)
+        assert receiver.get_entries() == [index for index, size in enumerate(sizes) if size == 0]
+
+
+def test_a_message_without_io_waits_for_room_even_if_it_is_replicated_by_state():
+    with SimulatedCluster() as cluster:
+        receiver = rayrdma.replicated(state_bytes=100_000)(Ledger).remote()
+        rayrdma.replicated(Ledger).remote().send_all(receiver, [60_000] * 2)
+        cluster.advance(5)
+        receiver.clear()
+        cluster.advance(60)
+        assert receiver.get_entries() == [0, 1]

@@ -48,6 +48,14 @@ async def notify(file):
     write(file)
 
 
+class Report:
+    def __init__(self, file):
+        self.file = file
+
+    def __del__(self):
+        write(self.file)
+
+
 class Orders:
     def __init__(self):
         self.gate, self.balance = asyncio.Event(), 0
@@ -103,8 +111,9 @@ class Orders:
 
     async def guilty_callback(self, file, how):
         task = asyncio.create_task(wait(how))
-        task.add_done_callback(lambda _: break_rule(write(file)))
+        task.add_done_callback(lambda _: break_rule(write(file)) or self.gate.set())
         await task
+        await self.gate.wait()
 
     async def only_guilty_cleanup(self, how):
         try:
@@ -114,13 +123,31 @@ class Orders:
 
     async def opening(self, file, how):
         await wait(how)
-        asyncio.get_running_loop().call_soon(self.transfer, file)
+        if file:
+            asyncio.get_running_loop().call_soon(self.transfer, file)
         self.gate.set()
         return "done"
 
     async def opening_for_each(self, files):
-        for file in files:
-            await self.opening(file, "timer")
+        async def open_all():
+            for file in files:
+                await self.opening(file, "timer")
+
+        await asyncio.shield(asyncio.create_task(open_all()))
+
+    async def leaving_cycle(self, file):
+        await wait("timer")
+        cycle = [Report(file)]
+        cycle.append(cycle)
+        del cycle
+        self.gate.set()
+        await wait("timer")
+
+    async def spoiling(self, file, how):
+        await wait(how)
+        if file:
+            write(file)
+            self.spoilt = (each for each in ())
 
     def transfer(self, file):
         self.balance -= 10
@@ -190,7 +217,8 @@ def test_a_call_that_is_refused_after_a_wait_is_cancelled_and_repeats_nothing(me
 @pytest.mark.parametrize("how", WAITS)
 def test_a_callback_at_fault_is_reported_and_skipped(how, caplog):
     with orders() as (_, actor, file):
-        outcome(ray.get, actor.guilty_callback.remote(file, how), timeout=30)
+        error = outcome(ray.get, actor.guilty_callback.remote(file, how), timeout=30)
+        assert isinstance(error, rayrdma.CallCancelled)
     assert "<lambda> is not run again, because" in caplog.text
 
 
@@ -199,20 +227,28 @@ def test_a_callback_that_another_call_rolls_back_is_skipped_whole(how):
     with orders() as (_, actor, file):
         guilty, innocent = actor.guilty_at_gate.remote(), actor.opening.remote(file, how)
         assert isinstance(outcome(ray.get, guilty, timeout=30), rayrdma.CallCancelled)
+        assert "has done I/O outside a step" in str(outcome(ray.get, innocent, timeout=30))
+
+
+def test_a_result_is_not_discarded_for_the_fault_of_a_call_that_it_wakes():
+    with orders() as (_, actor, file):
+        write(file)
+        _guilty, innocent = actor.guilty_at_gate.remote(), actor.opening.remote(0, "step")
         assert outcome(ray.get, innocent, timeout=30) == "done"
 
 
 def test_a_callback_is_skipped_only_once():
-    with orders() as (_, actor, file), tempfile.TemporaryFile() as other:
+    with orders() as (cluster, actor, file), tempfile.TemporaryFile() as other:
         _guilty = actor.guilty_at_gate.remote()
-        actor.opening_for_each([file, other.fileno()])
+        outcome(actor.opening_for_each, [file, other.fileno()])
+        cluster.advance(20)
         assert os.fstat(other.fileno()).st_size == 1
 
 
 def test_the_cancellation_of_a_future_does_not_repeat_its_callback():
     with orders() as (_, actor, file):
         guilty = actor.awaiting_future.remote(file)
-        actor.completing("timer")
+        outcome(actor.completing, "timer")
         assert isinstance(outcome(ray.get, guilty, timeout=30), rayrdma.CallCancelled)
 
 
@@ -227,6 +263,22 @@ def test_the_results_beside_a_refused_one_are_delivered():
     with orders() as (_, actor, file):
         calls = [actor.innocent.remote("step"), actor.cleanup.remote(file, "step"), actor.innocent.remote("step")]
         assert ray.get(calls[::2], timeout=30) == ["done"] * 2
+
+
+def test_a_finalizer_that_another_call_rolls_back_runs_once():
+    with orders() as (_, actor, file):
+        _guilty = actor.guilty_at_gate.remote()
+        assert isinstance(outcome(ray.get, actor.leaving_cycle.remote(file), timeout=30), rayrdma.CallCancelled)
+
+
+@pytest.mark.parametrize("how", WAITS)
+def test_an_unpicklable_value_in_a_command_that_is_not_due_repeats_no_io(how):
+    with orders() as (_, actor, file):
+        for _ in range(5):
+            actor.spoiling(0, how)
+        calls = actor.spoiling.remote(file, how), actor.innocent.remote("timer")
+        assert isinstance(outcome(ray.get, calls[0], timeout=30), rayrdma.CallCancelled)
+        assert outcome(ray.get, calls[1], timeout=30) == "done"
 
 
 def test_a_refused_cancellation_by_the_caller_repeats_nothing():

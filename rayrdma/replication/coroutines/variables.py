@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from contextvars import Context
 from gc import get_referents, is_tracked
-from types import FunctionType, GeneratorType, ModuleType
+from types import CoroutineType, FunctionType, GeneratorType, ModuleType
 from typing import Any
 from weakref import getweakrefcount, ref
 
@@ -34,7 +34,9 @@ def reachable_from(task: Task, cls: type) -> tuple[list[Any], bool]:
         cls: the actor's class. Its instance is left out, because a state with such an object is refused.
     """
     state = state_of(task)
-    objects: list[Any] = [state.coroutine, state.origin if type(state.origin) is Origin else None]
+    objects: list[Any] = [state.origin if type(state.origin) is Origin else None, state.coroutine]
+    while type(objects[-1]) is CoroutineType:  # the variables of all frames come before what is inside them
+        objects.append(objects[-1].cr_await)
     seen, is_complete = set(map(id, objects)), True
     for each in objects:  # the loop appends to the list
         if len(objects) > MAX_OBJECTS or _is_long(each):
