@@ -15,7 +15,7 @@ from dis import get_instructions
 from inspect import CO_GENERATOR
 from itertools import pairwise
 from sys import getrefcount
-from types import CodeType, FrameType, FunctionType, GeneratorType
+from types import CodeType, FrameType, GeneratorType
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary, WeakValueDictionary, finalize
 
@@ -152,8 +152,7 @@ class Garbage:
 
 def _kind_of(value: Any) -> object:
     """Return the class or the code to which a value adds a reference."""
-    kind = type(value)
-    return value.gi_code if kind is GeneratorType else value.__code__ if kind is FunctionType else kind
+    return value.gi_code if type(value) is GeneratorType else type(value)
 
 
 def _finalized_by(value: Any) -> object:
