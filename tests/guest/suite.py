@@ -72,7 +72,10 @@ ACTOR_PARTS = {
     "nodes": ["tests/transports/verbs/on_ray/test_nodes.py"],
 }
 """The tests of replicated actors over verbs. The subset shares one Ray. They need the speed of User-Mode Linux."""
-INSIDE = "PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 python -m pytest -p pytest_timeout -o timeout=900 -m verbs"
+INSIDE = (
+    "PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 python -m pytest -p pytest_timeout -p tests.guest.early_failures"
+    " -o timeout=900 -m verbs"
+)
 INSIDE_LIMIT = 60 * 60.0
 """Seconds for all tests inside a guest."""
 
