@@ -161,12 +161,12 @@ def _status_rows(status: Status) -> Iterator[tuple[str, str]]:
     """Yield the (label, text) rows that ``status`` prints for one actor or pool."""
     from rayrdma.actors.replicated.spec.diagnosis import diagnose, has_current_figures, replica_label
 
+    if status.pool:
+        yield "pool", f"{status.pool} (the log and replicas below are the pool's)"
     health, warnings = diagnose(status)
     yield "health", health
     yield from warnings
     is_known = has_current_figures(status)
-    if status.pool:
-        yield "pool", f"{status.pool} (the log and replicas below are the pool's)"
     if status.moved:
         yield "moved", f"out of its pool: {status.moved}"
     for name, why in status.objects.moved.items() if status.objects else ():
