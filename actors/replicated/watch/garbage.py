@@ -42,6 +42,7 @@ class Garbage:
         self._references = self._unrelated = (
             0  # all references to `kinds`, and how many of them are from no such object
         )
+        self._misses, self._max_misses = 0, 16  # the searches that have found nothing, and when to count again
         self._owner: Task | Garbage | None = None  # what is running; this object stands for all but tasks
         self._held_before: dict[Task | Garbage, set[int]] = {}  # the ids of the objects, by what has run in the command
         self._balances: WeakKeyDictionary[Task | Garbage, int] = WeakKeyDictionary()
@@ -85,6 +86,10 @@ class Garbage:
             return
         # A task also answers for what it has got from an argument, a queue or a snapshot. Others may free the rest.
         held, is_complete = self._held_by(owner)
+        self._misses += not held
+        if self._misses == self._max_misses:  # a cache may have added references, which would cost searches for ever
+            self._max_misses *= 2
+            self._unrelated = self._references - len(self._pending_ids())
         is_exact = is_complete and owner not in self._held_before
         self._balances[owner] = len(held) if is_exact else max(len(held), self._balances.get(owner, 0))
         self._held_before.setdefault(owner, set()).update(held)

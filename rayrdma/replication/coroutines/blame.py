@@ -82,6 +82,7 @@ class StepMarker:
         self._triggers: dict[int, tuple[int | Callback, int]] = {}  # `_blamed` and `_workflow`, by a handle's id
         self._blamed: int | Callback = 0
         self._workflow = 0
+        self._calls: set[int] = set()  # the numbers of the workflows so far that are calls
         self._stepped: list[int] = []
         self._acted: list[int] = []
         self._callbacks: list[Callback] = []  # those that have had an effect, or have made such a change
@@ -111,6 +112,8 @@ class StepMarker:
         self._mark(number, number in aborted or workflow.number in aborted, scheduler.id_of(workflow))
         if self._resumes_work:
             self._hide_effect()
+            if isinstance(workflow.origin, CallOrigin):
+                self._calls.add(workflow.number)
 
     def after_step(self, children: list[int]) -> None:
         """Clear the mark, and record who answers for the step's effects and for the tasks that it has created."""
@@ -159,7 +162,8 @@ class StepMarker:
         if isinstance(self._blamed, int):
             return self._blamed
         self._callbacks.append(self._blamed)
-        return self._workflow  # it may wait for the callback, and must not end as if that had run
+        # A call may wait for the callback, and must not end as if that had run. A background task often serves many.
+        return self._workflow if self._workflow in self._calls else 0
 
     def check_refusal(self) -> None:
         """Set `culprit` if the step or the callback that has just run has changed something outside the instance."""

@@ -2,7 +2,7 @@
 
 A callback cannot be cancelled like a task, and a rollback replaces all objects. So the leader describes it by what
 survives the rollback, skips the next callback of that description, and reports that as the callback's failure.
-The call to which it belongs is cancelled.
+A call that has made it due is cancelled.
 """
 
 from __future__ import annotations

@@ -169,6 +169,15 @@ class Orders:
         await self.future
         break_rule()
 
+    async def submitting(self, file):
+        self.future = asyncio.get_running_loop().create_future()
+        self.future.add_done_callback(lambda _: break_rule(write(file)))
+        await self.future
+        return "done"
+
+    def start_worker(self, how):
+        self.worker = asyncio.create_task(self.completing(how))
+
     async def calling(self, other, method, file):
         call = getattr(other, method).remote(file, "long")
         await asyncio.sleep(1)
@@ -235,6 +244,14 @@ def test_a_result_is_not_discarded_for_the_fault_of_a_call_that_it_wakes():
         write(file)
         _guilty, innocent = actor.guilty_at_gate.remote(), actor.opening.remote(0, "step")
         assert outcome(ray.get, innocent, timeout=30) == "done"
+
+
+@pytest.mark.parametrize("how", WAITS)
+def test_a_background_task_is_not_cancelled_for_a_callback_that_it_triggers(how):
+    with orders() as (_, actor, file):
+        call = actor.submitting.remote(file)
+        actor.start_worker(how)
+        assert outcome(ray.get, call, timeout=30) == "done"
 
 
 def test_a_callback_is_skipped_only_once():
