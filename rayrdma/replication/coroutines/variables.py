@@ -14,11 +14,11 @@ from types import CoroutineType, FunctionType, GeneratorType, ModuleType
 from typing import Any
 from weakref import getweakrefcount, ref
 
-from rayrdma.replication.coroutines.event_loop.failed_frames import has_finalizer
 from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.coroutines.event_loop.origins import Origin
 from rayrdma.replication.coroutines.event_loop.tasks import Task, state_of
 from rayrdma.replication.serde.finalizers import has_users_finalizer
+from rayrdma.replication.serde.state import has_own_finalizer
 
 MAX_OBJECTS = 500
 """How many objects one search looks into."""
@@ -52,15 +52,15 @@ def reachable_from(task: Task, cls: type) -> tuple[list[Any], bool]:
 
 def with_finalizers(loop: ReplicatedLoop, cls: type) -> Iterator[ref[Any]]:
     """Yield a weak reference to each object with a finalizer of the user's that a loop's tasks hold."""
-    plain: set[int] = set()  # the ids of the classes without one
+    verdicts: dict[int, bool] = {}  # whether a class has such a ``__del__``, by its id
     for task in loop.tasks.values():
         for each in reachable_from(task, cls)[0]:
-            is_found = id(type(each)) not in plain and has_finalizer(each)
+            if id(kind := type(each)) not in verdicts:
+                verdicts[id(kind)] = has_own_finalizer(kind) and not str(kind.__module__).startswith("rayrdma.")
+            is_found = each.gi_suspended if kind is GeneratorType else verdicts[id(kind)]
             if is_found or (getweakrefcount(each) and has_users_finalizer(each)):
                 with suppress(TypeError):  # a class with slots may have no weak references
                     yield ref(each)
-            elif type(each) is not GeneratorType:
-                plain.add(id(type(each)))
 
 
 def _is_long(value: Any) -> bool:

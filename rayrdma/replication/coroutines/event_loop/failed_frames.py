@@ -28,10 +28,10 @@ def delays_finalizer(error: BaseException) -> bool:
     frames = {frame for each in _chain(error) for frame, _ in walk_tb(_read(BaseException, "__traceback__", each))}
     functions = (each for each in frames if each.f_code.co_flags & CO_OPTIMIZED)  # a class body may have any mapping
     users = (each for each in functions if _package(each.f_globals) not in ("rayrdma", "asyncio"))
-    return any(has_finalizer(value) for frame in users for value in frame.f_locals.values())
+    return any(_has_finalizer(value) for frame in users for value in frame.f_locals.values())
 
 
-def has_finalizer(value: Any) -> bool:
+def _has_finalizer(value: Any) -> bool:
     """Return whether a value is a suspended generator, or has a ``__del__`` in Python outside the standard library."""
     if type(value) is GeneratorType:
         return bool(value.gi_suspended)

@@ -58,6 +58,11 @@ def drop_in_cycle(values):
     cycle.append(cycle)
 
 
+@rayrdma.step
+async def pause():
+    await asyncio.sleep(5)
+
+
 class Reports:
     async def at_once(self, kind, file):
         await asyncio.sleep(1)
@@ -113,6 +118,9 @@ class Reports:
         _rows = [{"cells": [index]} for index in range(MAX_OBJECTS - 1)]
         await outer()
 
+    async def stepping(self):
+        await pause()
+
     def ping(self):
         return "pong"
 
@@ -164,3 +172,14 @@ def test_an_object_that_a_call_shares_with_its_children_costs_no_search_per_step
         actor.holding(kind, 0)  # the call that starts a count answers for all earlier references
         actor.holding(kind, 12)
     assert search.call_count < 5
+
+
+def test_discarding_a_call_that_awaits_a_step_costs_no_collection():
+    with SimulatedCluster() as cluster:
+        actor = rayrdma.replicated(Reports).remote()
+        with patch.object(gc, "collect") as collect:
+            _call = actor.stepping.remote()
+            cluster.advance(1)
+            cluster.kill_leader(actor)
+            actor.ping()
+    assert not collect.called
