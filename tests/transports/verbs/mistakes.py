@@ -112,7 +112,8 @@ class Mistake:
 
     def find(self) -> None:
         """Raises AssertionError if the hunt finds it."""
-        with self.made(), patch.object(together, "SECONDS", PATIENCE), Together(self.how, **self.hunt.stage) as stage:
+        # The set-up keeps the long timeout: if it is late, the machine is busy.
+        with self.made(), Together(self.how, **self.hunt.stage) as stage, patch.object(together, "SECONDS", PATIENCE):
             self.hunt.run(stage)
 
 
