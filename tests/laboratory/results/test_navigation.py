@@ -198,6 +198,18 @@ def test_the_causes_of_an_event_are_what_happened_before_it(reader):
     assert reader.each("#chain a") == ["step 6", "step 3", "step 1"]
 
 
+@pytest.mark.parametrize("sends", [[Sent(0, 0, 1, "old")], []], ids=["cropped", "not recorded"])
+def test_an_arrival_whose_send_is_not_drawn_has_no_other_cause(reader, sends):
+    drawn = [Noted(1, 1, "unrelated", None), Delivered(2, 1, 0, "old"), Noted(2, 1, "wrong", None)]
+    trace = [*sends, *drawn]
+    shown = page(observed(trace), "violated", "wrong", violation_at=len(trace) - 1, max_events=len(drawn))
+    (reader.folder / "page.html").write_text(shown)
+    reader.open(reader.folder / "page.html")
+    reader.press("c")
+    assert "p1 notes wrong" in reader.present
+    assert reader.each("#to-cause", "each.ariaDisabled") == ["true"]
+
+
 def test_a_cause_leads_through_a_memory(reader):
     reader.run("protected-memory-paxos", 3)
     reader.choose("landmarks", "p2 decides")

@@ -123,13 +123,16 @@ class Trace:
         return messages_of(self.events)
 
     def sources(self) -> dict[int, int]:
-        """Map the position of each delivery, effect and response to that of the event that started its trip."""
+        """Map the position of each delivery, effect and response to that of the event that started its trip.
+
+        A trip whose start is unknown maps to -1, as if it had started before the trace.
+        """
         trips = [(message.sent, message.delivered) for message in self.messages]
         for exchange in self.exchanges:
             answered = exchange.issued if exchange.effect is None else exchange.effect
             trips += (exchange.issued, exchange.effect), (answered, exchange.responded)
-        # A duplicate has no send of its own, and a live run's clocks may put a send after its delivery.
-        return {end: start for start, end in trips if start is not None and end is not None and start < end}
+        # In a live run, a killed process leaves no sends, and the clocks may put a send after its delivery.
+        return {end: start if start is not None and start < end else -1 for start, end in trips if end is not None}
 
     def decision_quorums(self) -> list[DecisionQuorum]:
         """Return every decision with its inferred quorum, in trace order."""

@@ -32,7 +32,7 @@ class Events {
     return Array.from({ length: Math.min(steps[step].end, first + lanes.length) - start }, (_, index) => start + index);
   }
 
-  // Return the direct cause of an event as { from, arrival }, or undefined if it has none. If the event's step began
+  // Return the direct cause of an event as { from, arrival }, or undefined if none is drawn. If the event's step began
   // with an arrival, that is the start of the trip. After a timer or a fault, it is the party's previous event.
   causeOf(position) {
     const party = this.partyOf(position);
@@ -41,7 +41,9 @@ class Events {
     for (let at = position; at >= this.walk.first; at--) {
       if (this.partyOf(at) !== party) continue;
       if (at < start) return { from: at };
-      if (this.sourceOf(at) !== undefined) return { from: this.sourceOf(at), arrival: at };
+      if (!this.walk.trips[at - this.walk.first]) continue;
+      const from = this.sourceOf(at);
+      return from === undefined ? undefined : { from, arrival: at };
     }
   }
 
