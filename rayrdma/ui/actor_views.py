@@ -68,7 +68,8 @@ def overview(
     if entries:
         actors = section("Actors", _tally(entries), _table(query, listed, "Waiting"), rest)
     else:
-        actors = section("Actors", tag("p.empty", "No actor, and no waiting or failed call, matches the filter."))
+        no_match = "No actor, and no call that is known to wait or to have failed, matches the filter."
+        actors = section("Actors", tag("p.empty", no_match))
     return document(
         query,
         notice(names) if names.problem else "",

@@ -8,8 +8,9 @@ from rayrdma.actors.replicated.api.inspection import CallInfo, describe_call, li
 from rayrdma.actors.replicated.caller.refs.actor_ref import find_running_actor
 from rayrdma.actors.replicated.directory.namespaces import running_actors
 from rayrdma.actors.replicated.persistence.pool_replay import POOL_NAME_PREFIX
+from rayrdma.actors.replicated.spec.diagnosis import has_current_figures
 from rayrdma.actors.replicated.spec.status import Status
-from rayrdma.ui.actor_views import actor_page, overview
+from rayrdma.ui.actor_views import Statuses, actor_page, overview
 from rayrdma.ui.call_views import calls_section
 from rayrdma.ui.markup import Query
 from rayrdma.ui.readings import Reading, Readings
@@ -37,6 +38,13 @@ def _has_workflows(status: Status) -> bool:
     return bool(status.tasks.calls or status.tasks.background or status.tasks.failed)
 
 
+def _may_hide_workflows(name: str, reading: Statuses) -> bool:
+    """Return whether an actor may have workflows that its status does not count."""
+    if name.startswith(POOL_NAME_PREFIX) or reading.value == []:  # a pool has none, nor has an actor that has stopped
+        return False
+    return not reading.value or reading.age_s is not None or not has_current_figures(reading.value[0])
+
+
 class ClusterPage:
     """The page of the connected cluster."""
 
@@ -54,13 +62,19 @@ class ClusterPage:
         reads = {name: self.readings.start(_read_listed, name, listed=listed) for name, listed in running.items()}
         extra_wait_s = min(MAX_EXTRA_WAIT_S, WAIT_PER_ACTOR_S * len(reads))
         statuses = {name: read.latest(extra_wait_s) for name, read in reads.items()}
-        # A status has neither the ids nor the names of workflows, so a filter needs their lists too.
+        return overview(query, names, statuses, self._workflows(running, statuses) if query.find.strip() else {})
+
+    def _workflows(
+        self, running: dict[str, list[str]], statuses: dict[str, Statuses]
+    ) -> dict[str, Reading[list[CallInfo]]]:
+        """Return the calls of each actor that may have some. A filter needs them, as a status lacks their ids."""
         searches = {
             name: self.readings.start(_read_workflows, name, listed=running[name])
             for name, reading in statuses.items()
-            if query.find.strip() and reading.value and _has_workflows(reading.value[0])
+            if reading.value and _has_workflows(reading.value[0])
         }
-        return overview(query, names, statuses, {name: read.latest() for name, read in searches.items()})
+        unknown = [name for name, reading in statuses.items() if _may_hide_workflows(name, reading)]
+        return dict.fromkeys(unknown, Reading()) | {name: read.latest() for name, read in searches.items()}
 
     def _actor(self, query: Query) -> str:
         statuses = self.readings.start(_read_statuses, query.actor).latest()

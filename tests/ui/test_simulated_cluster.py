@@ -135,6 +135,20 @@ def test_the_overview_finds_a_workflow_by_its_name_its_id_and_its_method(world):
         assert len(rows_of(shown, "calls")) == count
 
 
+def test_the_filter_names_an_actor_whose_workflows_it_could_not_search(world):
+    shop = create("shop")
+    shop.ship_later("parcel-7")
+    world.linker.patch(Gateway, "_may_start_replica", lambda _: False)
+    for replica in shop.status().replicas.values():
+        os.kill(replica.pid, signal.SIGKILL)
+    page = cluster.ClusterPage()
+    shown = refresh(page, find="parcel-7")
+    assert not rows_of(shown, "calls")
+    while not rows_of(shown, "calls"):  # the replicas return after a while
+        assert "No current list of calls from shop" in shown
+        shown = refresh(page, find="parcel-7")
+
+
 @pytest.mark.slow
 @pytest.mark.world(nodes=3, modules=MODULES)
 def test_three_nodes_with_one_lost(world):
