@@ -43,6 +43,7 @@ input()
 def test_a_label_is_printable_ascii_and_names_stay_apart():
     assert metric_label('vision::a/b 50% "c"') == 'vision::a/b 50% "c"'
     assert metric_label("café\n") == "caf%C3%A9%0A"
+    assert metric_label("caf%C3%A9") == "caf%25C3%25A9"
     labels = {metric_label(f"{LONG_NAME}/replica-{number}") for number in range(3)}
     assert [len(label) for label in labels] == [255] * 3
 
