@@ -167,7 +167,7 @@ def describe_exchange(exchange: Exchange, when: FormatTime, change: PermissionCh
 
 def describe_message(message: Message, when: FormatTime) -> str:
     """Return a message's tooltip: its content, and the times at which it was sent, and delivered or lost."""
-    sent = "sent more than once" if message.sent is None else f"sent at {when(message.sent)}"
+    sent = "a duplicate, or its send is not recorded" if message.sent is None else f"sent at {when(message.sent)}"
     got = "not delivered" if message.delivered is None else f"delivered at {when(message.delivered)}"
     if message.lost is not None:
         got = f"lost at {when(message.lost)}"
