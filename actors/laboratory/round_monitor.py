@@ -44,8 +44,8 @@ PROBE_INTERVAL_S = 0.03
 """The interval between statuses while a round seems to be at rest, or about to be over."""
 STUCK_S = 2.0
 """After the timeout, a turn that has lasted so long is taken never to end."""
-KILL_TIMEOUT_S = 1.0
-"""How long the kill of a crashed actor waits for its last messages to arrive. A stopped receiver confirms none."""
+PROMPT_KILL_S = 1.0
+"""For so long after a crash, the receivers of the actor's last messages are polled without a pause."""
 
 
 @dataclass
@@ -113,7 +113,7 @@ class RoundMonitor:
         self._reports: list[InstanceReport] = []
         self._departed = Progress(True, True)  # of the hosts that have reported
         self._departed_flags: dict[Participant, bytes] = {}
-        self._dying: dict[Participant, float] = {}  # the time at which each crashed actor is killed at the latest
+        self._dying: dict[Participant, float] = {}  # each crashed actor that is still alive, and when it reported
         self._cut_off: set[int] = set()
         self._wave: dict[int, HostStatus] = {}
         self._wave_at = time.monotonic()
@@ -276,7 +276,7 @@ class RoundMonitor:
             has_only_settled=self._departed.has_only_settled or any(each.is_only_settled for each in live),
         )
         if len(report.crashed) == len(party.members):
-            self._dying[party] = time.monotonic() + KILL_TIMEOUT_S
+            self._dying[party] = time.monotonic()
 
     def _on_interrupted_report(self, host: RunningHost, report: HostReport) -> None:
         self.interrupted.add(host.party)
@@ -289,16 +289,20 @@ class RoundMonitor:
         return replace(report, spending=report.spending.within(self._began_ns, returned_ns))
 
     def _kill_crashed_actors(self) -> None:
-        """Kill the actors whose processes have all crashed, once what they had sent before has arrived."""
-        for party, deadline in [*self._dying.items()]:
+        """Kill the actors whose processes have all crashed, once what they had sent before has arrived.
+
+        A message may stay in its sender's actor for as long as the receiver is paused. Over Ray's calls, all but the
+        first batch do. Only the end of the round therefore kills an actor whose messages have not arrived.
+        """
+        for party, reported_at in [*self._dying.items()]:
             sent = self.reported[party].sent
             behind = [host for id, host in self._hosts.items() if sent.get(id, 0) > self._received(host, party)]
-            if behind and time.monotonic() < deadline:
-                for host in behind:
-                    self._request_status(host)
-            else:
+            if not behind:
                 del self._dying[party]
                 self._participants.kill_if_unneeded(party)
+            elif time.monotonic() < reported_at + PROMPT_KILL_S:
+                for host in behind:
+                    self._request_status(host)
 
     def _received(self, host: RunningHost, sender: Participant) -> int:
         status = host.status

@@ -3,6 +3,7 @@
 import os
 import signal
 import time
+from dataclasses import replace
 
 import pytest
 
@@ -64,6 +65,28 @@ def test_a_planned_kill_destroys_no_decision_and_no_message(at):
     result = run(Hasty, Crash(process=0, at=at))
     assert (result.verdict, result.decisions) == ("violated", {"p0": "v0", "p1": "v1"})
     assert (result.losses, result.costs.uncounted, result.costs.messages) == ([], 0, 1)
+
+
+def test_a_planned_kill_destroys_no_message_that_waits_for_a_stopped_receiver(monkeypatch):
+    """Over Ray's calls, a message stays in its sender's actor until the receiver has confirmed the previous one."""
+
+    class Counting(Base):
+        async def propose(self, value):
+            if self.process.id == 0:
+                await self.process.sleep(1000)  # until p1 has been stopped
+                for number in range(3):
+                    self.process.send(1, Word(str(number)))
+                    await self.process.sleep(50)
+            words = [(await self.process.receive(Word))[1].value for _ in range(3)]
+            assert words == ["0", "1", "2"]
+            self.process.decide(value)
+
+    # Messages use Ray only between nodes.
+    monkeypatch.setattr("rayrdma.actors.laboratory.coordinator.replace", lambda wiring, tcp: replace(wiring, tcp=True))
+    faults = [Crash(process=0, at=After("send", 3)), Pause(1, 0, 5)]
+    config = RunConfig("ray", "ray-channel", timeout=20)
+    result = Experiment(Counting, scaling=ScalingConfig(2), run=config, faults=faults).run()
+    assert (result.messages, result.verdict, result.losses) == ("ray-channel", "decided", []), result.reason
 
 
 def test_a_paused_actor_is_really_stopped_and_a_crashed_one_really_killed():
