@@ -50,10 +50,14 @@ class Route(NamedTuple):
 
 
 class ProbeTarget(NamedTuple):
-    """The addresses at which a site can be tested. ``verbs`` is empty if that is not to be tested."""
+    """The addresses at which a site can be tested. ``verbs`` is empty if that is not to be tested.
+
+    If the site cannot listen, both are empty, and ``no_listener`` says why.
+    """
 
     tcp: str
     verbs: str
+    no_listener: str = ""
 
 
 class RouteProbe:
@@ -69,8 +73,11 @@ class RouteProbe:
         """Listen for the tests of so many sites, on any free ports, as the transports themselves do."""
         self._probe_servers = ExitStack()
         address = self.listening_address()
-        # The kernel completes a connection by itself, so a busy node passes too.
-        listener = socket.create_server((address, 0), family=family(address), backlog=socket.SOMAXCONN)
+        try:
+            # The kernel completes a connection by itself, so a busy node passes too.
+            listener = socket.create_server((address, 0), family=family(address), backlog=socket.SOMAXCONN)
+        except OSError as error:  # behind NAT, for example; a run on one host needs no port
+            return ProbeTarget("", "", f"it cannot listen on {address}: {error.strerror or error}")
         tcp = endpoint_of(address, self._probe_servers.enter_context(listener).getsockname()[1])
         if not with_verbs:
             return ProbeTarget(tcp, "")
@@ -96,6 +103,8 @@ def _no_memory(name: str) -> NoReturn:
 
 
 def _test_route(tester: int, testers: int, with_verbs: bool, target: ProbeTarget) -> Route:
+    if target.no_listener:
+        return Route(target.no_listener, target.no_listener)
     if error := probe_address(target.tcp, PORT_CONNECT_TIMEOUT_S):
         return Route(error.strerror or str(error), "its handshake needs TCP; open all TCP ports between the nodes")
     if not (with_verbs and target.verbs):

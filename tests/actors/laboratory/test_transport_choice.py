@@ -1,10 +1,11 @@
 """The transport that each pair gets, given what has worked between the sites."""
 
+import errno
 from collections import defaultdict
 
 import pytest
 
-from rayrdma.actors.laboratory.route_probe import Route, Site
+from rayrdma.actors.laboratory.route_probe import Route, RouteProbe, Site, survey
 from rayrdma.actors.laboratory.transport_choice import TransportChooser, describe_fallbacks
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 
@@ -96,3 +97,17 @@ def test_only_a_memory_that_answers_by_itself_counts_its_operations(wanted, site
         choose(wanted, site, site, counts=True)
     for served in "tcp", "ray-channel":
         assert choose(served, site, site, counts=True) == [served]
+
+
+def test_a_node_that_cannot_listen_on_its_address_still_shares_memory(monkeypatch):
+    """Behind NAT, the address that Ray was given for a node belongs to none of its interfaces."""
+
+    def refuse(*_, **__):
+        raise OSError(errno.EADDRNOTAVAIL, "Cannot assign requested address")
+
+    monkeypatch.setattr("socket.create_server", refuse)
+    monkeypatch.setattr(probe := RouteProbe(), "listening_address", lambda: "127.0.0.1")
+    routes = survey([DEVICE], lambda method, calls: [getattr(probe, method)(*calls[DEVICE])], with_verbs=True)
+    assert choose("auto", DEVICE, DEVICE, routes=routes) == ["shm"]
+    with pytest.raises(EnvironmentProblem, match=r"cannot listen on 127\.0\.0\.1: Cannot assign requested address"):
+        choose("tcp", DEVICE, DEVICE, routes=routes)
