@@ -178,6 +178,8 @@ def test_one_process_can_be_isolated(reader):
         reader.press("ArrowRight")
         assert reader.present.startswith("p4 ")
         assert reader.each("#parties h3")[0] == "p4"
+    reader.enter("find", "p1 decides")
+    assert reader.each("#found") == ["only in hidden steps"]
     reader.tab.click(".name", "p4")
     assert reader.arrows() == everything
 

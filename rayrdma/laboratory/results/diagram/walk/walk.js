@@ -111,11 +111,13 @@ function showChain() {
 function find(direction) {
   const text = $("find").value.trim().toLowerCase();
   const has = (step) => walk.steps[step].told.some((sentence) => sentence.toLowerCase().includes(text));
-  const found = text ? [...walk.steps.keys()].filter((step) => has(step) && passes(step)) : [];
+  const matching = text ? [...walk.steps.keys()].filter(has) : [];
+  const found = matching.filter((step) => passes(step));
+  const none = matching.length ? "only in hidden steps" : text && "no match";
   if (direction < 0) found.reverse();
   const step = found.find((each) => (each - now) * direction > 0) ?? found[0];
   const number = found.filter((each) => each <= step).length;
-  $("found").textContent = found.length ? `${number} of ${found.length}` : text && "no match";
+  $("found").textContent = found.length ? `${number} of ${found.length}` : none;
   if (step === undefined) return;
   move(step, events.positionsOf(step).find((at) => walk.landmarks[at]?.told.toLowerCase().includes(text)));
 }
