@@ -171,17 +171,20 @@ def test_in_a_new_cluster_a_handle_finds_only_a_named_actor(cluster):
     assert actor.get()[1] == office
 
 
+class Connection(sqlite3.Connection):
+    __del__ = sqlite3.Connection.close  # otherwise its warning fails whichever test collects it
+
+
 class Ledger(Async):
     @rayrdma.local
     def database(self):
-        return sqlite3.connect(self.kept, isolation_level=None, check_same_thread=False)
+        return sqlite3.connect(self.kept, isolation_level=None, check_same_thread=False, factory=Connection)
 
     def add(self, text):
         self.database.execute("create table if not exists notes (text)")
         return self.database.execute("insert into notes values (?)", (text,)).lastrowid, self.database.total_changes
 
 
-@pytest.mark.filterwarnings("ignore:unclosed database")
 def test_each_leader_creates_its_connection_once(cluster, tmp_path):
     ledger = create(Ledger, str(tmp_path / "notes.db"))
     assert [ledger.add("a"), ledger.add("b")] == [(1, 1), (2, 2)]
