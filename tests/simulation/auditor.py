@@ -6,6 +6,7 @@ import time
 from ray.util.queue import Empty
 
 import rayrdma
+from rayrdma.actors.replicated.node.errors import ActorStopped
 from tests.simulation.checks import may_lose_its_end
 from tests.simulation.clients import RETRY_DELAY_S, Client
 from tests.simulation.configuration import LEASE_S, WAITING_LEDGER
@@ -99,7 +100,9 @@ class Auditor(Client):
             self.history.closed_gates.add(name)
         # As in Ray, a .remote() call outlives its caller. The leader must have cancelled every other call.
         remote = [call for call in self.history.of_kind("hang") if call.is_remote]
-        orphans = sum(call.end == math.inf or may_lose_its_end(self.history, call) for call in remote)
+        # It also continues after a restore, as the error of a caller that has lost the actor says.
+        is_left = [call.end == math.inf or isinstance(call.error, ActorStopped) for call in remote]
+        orphans = sum(left or may_lose_its_end(self.history, call) for left, call in zip(is_left, remote, strict=True))
         orphans *= self.kernel.now > self._started + CANCELLATION_WAIT_S
         has_calls = status.tasks.calls.keys() - {"hang"} or status.tasks.calls.get("hang", 0) > orphans
         is_settled = not has_calls and status.tasks.background.keys() <= {"_open_periodically"}
