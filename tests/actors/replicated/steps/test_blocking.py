@@ -223,7 +223,8 @@ def test_a_message_with_too_many_inputs_is_not_retried_beside_a_blocker(cluster,
     assert "too large to log" in str(actor.status())
 
 
-def test_the_garbage_collector_runs_no_step_for_a_discarded_copy(cluster, runs, monkeypatch):
+@pytest.mark.parametrize(("padding", "report"), [(0, "note"), (1000, "contextlib.closing")], ids=["guarded", "hidden"])
+def test_the_garbage_collector_runs_no_step_for_a_discarded_copy(padding, report, cluster, runs, monkeypatch):
     def rows():
         try:
             yield 1
@@ -231,9 +232,9 @@ def test_the_garbage_collector_runs_no_step_for_a_discarded_copy(cluster, runs, 
             note("close")
 
     async def reads(self):
-        cycle = [rows()]
+        cycle = [rows(), *range(padding)]
         cycle.append(cycle)
-        for _ in cycle[0]:
+        while next(cycle[0], None):
             await asyncio.sleep(5)
 
     ignored = []
@@ -241,4 +242,4 @@ def test_the_garbage_collector_runs_no_step_for_a_discarded_copy(cluster, runs, 
     create(Async).wait(reads)
     gc.collect()
     assert runs == ["close"]
-    assert "contextlib.closing" in ignored[0]
+    assert report in ignored[0]
