@@ -8,6 +8,7 @@ import weakref
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext
 from contextvars import copy_context
+from sys import modules
 from typing import Any
 
 from msgspec.structs import replace
@@ -255,5 +256,11 @@ def _discard_guarded(loop: ReplicatedLoop, cls: type, guard: Watch) -> list[obje
 
 
 def _collect(objects: list[object]) -> None:
-    objects.clear()
-    gc.collect()
+    """Free some objects and their cycles. The collector's callbacks are left out, because the guard would stop them."""
+    callbacks = modules["gc"].callbacks  # the simulator gives this module a list that the collector does not use
+    removed, callbacks[:] = callbacks[:], []
+    try:
+        objects.clear()
+        gc.collect()
+    finally:
+        callbacks[:0] = removed

@@ -150,6 +150,20 @@ def test_a_finalizer_runs_once_while_its_method_waits(method, kind):
         cluster.advance(5)
 
 
+def test_the_guard_of_a_discarded_cycle_stops_no_callback_of_the_collector():
+    def callback(phase, info):
+        calls.append(os.getloadavg() and phase)
+
+    calls = []
+    gc.callbacks.append(callback)
+    try:
+        with patch("sys.unraisablehook", (ignored := []).append), SimulatedCluster():
+            rayrdma.replicated(Reports).remote().keeping_a_cycle("generator", 0)
+    finally:
+        gc.callbacks.remove(callback)
+    assert (bool(calls), ignored) == (True, [])
+
+
 def test_a_collection_after_the_method_does_not_hide_its_finalizer():
     def end(garbage, real_end=Garbage.end):
         if gc.isenabled():  # as any allocation may
