@@ -6,6 +6,7 @@ import pytest
 import ray
 
 import rayrdma
+from rayrdma.actors.replicated.caller.remote import channel
 from rayrdma.actors.replicated.caller.remote.ray_hooks import SWITCH
 from rayrdma.replication.coroutines import back_pressure, scheduler
 from rayrdma.testing.world.world import World
@@ -41,6 +42,7 @@ def small_limits(monkeypatch):
     monkeypatch.setattr(scheduler, "MAX_SUSPENDED_CALLS", 10)
     for module in scheduler, back_pressure:
         monkeypatch.setattr(module, "MAX_QUEUED_CALLS", 40)
+    monkeypatch.setattr(channel, "MAX_WINDOW", 16)  # like the real one, it fits into half of the queue
     monkeypatch.setattr(back_pressure, "MAX_STANDSTILL_NS", 3 * 10**9)
     with World(1, 1, environ={SWITCH: "1"}):
         yield
