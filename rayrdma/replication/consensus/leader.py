@@ -465,8 +465,10 @@ class Leader:
         while True:
             while not self.requests.backlog:
                 await self._has_backlog.next()
-            command = self.requests.backlog[0]
-            self.requests.admit(await distribute_arguments(self.state, self.memories.memories, self.last + 1, command))
+            first = self.requests.backlog[0]
+            command = await distribute_arguments(self.state, self.memories.memories, self.last + 1, first)
+            if not self.requests.admit(first, command):
+                release_unlogged(self.state, self.memories.memories, self.last + 1, [command])
             self.propose()
 
     def may_execute(self) -> bool:
@@ -509,7 +511,7 @@ class Leader:
         sessions = self.state.sessions
         if sessions.empties_queue:
             sessions.empties_queue = False
-            self.requests.reject_waiting(AskAgain())
+            self.requests.reject_commands(AskAgain())
         if self.ended:
             sessions.fail_assertion(f"L1: term {self.number} writes after its end")
         if slot in self._log:

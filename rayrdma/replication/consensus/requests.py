@@ -103,10 +103,13 @@ class RequestQueue:
             if not is_retry or part.index == part.parts - 1:
                 yield part, self._max_request_bytes
 
-    def admit(self, command: Command) -> None:
-        """Make a command ready to be proposed in place of the first one of the backlog."""
+    def admit(self, first: Command, command: Command) -> bool:
+        """Make a command ready to be proposed in place of the backlog's first. Return False if that was rejected."""
+        if not self.backlog or self.backlog[0] is not first:
+            return False
         self._backlog_counts -= Counter([self.backlog.popleft().session])
         self.waiting.append((command, len(encode_record(command))))
+        return True
 
     def is_queued(self, request: Open | Command | Configure) -> bool:
         """Return whether the request, or an earlier attempt of it, is in the queue."""
@@ -153,11 +156,14 @@ class RequestQueue:
             self.waiting.appendleft((request, len(encode_record(request))))
             self._callbacks.setdefault(_identity(request), self.proposed.pop())
 
-    def reject_waiting(self, answer: Any) -> None:
-        """Pass ``answer`` to the callback of every command that is ready to be proposed, and drop those commands."""
+    def reject_commands(self, answer: Any) -> None:
+        """Pass ``answer`` to the callback of every command that has not been proposed, and drop those commands."""
         kinds = Command, CommandPart  # the parts of a command share an identity
-        identities = dict.fromkeys(_identity(request) for request, _ in self.waiting if type(request) in kinds)
+        commands = [*(request for request, _ in self.waiting if type(request) in kinds), *self.backlog]
+        identities = dict.fromkeys(map(_identity, commands))
         self.waiting = deque(each for each in self.waiting if type(each[0]) not in kinds)
+        self.backlog.clear()
+        self._backlog_counts.clear()
         for callback in [self._callbacks.pop(identity) for identity in identities]:
             callback(answer)
 
