@@ -2,7 +2,8 @@
 
 That is an object with ``__del__`` or a ``weakref.finalize``, or a suspended generator with a ``finally`` block, in a
 reference cycle. A method forms such a cycle with all its variables if it keeps a caught exception in one. Each replica
-would run the finalizer, so the leader collects it and logs the state instead.
+would run the finalizer, so the leader collects it and logs the state instead. It also logs the state if such an object
+outlives its call, as a result or a context variable does, because rayrdma then frees it outside the hook.
 """
 
 from __future__ import annotations
@@ -20,10 +21,12 @@ from typing import Any, TypeVar
 from weakref import WeakKeyDictionary, WeakValueDictionary, finalize
 
 from rayrdma.replication.coroutines.event_loop.tasks import Task
-from rayrdma.replication.coroutines.variables import reachable_from
+from rayrdma.replication.coroutines.variables import has_ended, reachable_from
 from rayrdma.replication.serde.finalizers import has_users_finalizer, is_users_finalizer
 
 T = TypeVar("T")
+
+LEAVES_FINALIZER = "leaves a finalizer to the garbage collector"
 
 
 class Garbage:
@@ -39,9 +42,8 @@ class Garbage:
     def __init__(self, cls: type) -> None:
         self._cls = cls
         self.kinds: list[type | CodeType] = []
-        self._references = self._unrelated = (
-            0  # all references to `kinds`, and how many of them are from no such object
-        )
+        self._references = 0  # all references to `kinds`
+        self._unrelated = 0  # how many of them are from no such object
         self._misses, self._max_misses = 0, 16  # the searches that have found nothing, and when to count again
         self._owner: Task | Garbage | None = None  # what is running; this object stands for all but tasks
         self._held_before: dict[Task | Garbage, set[int]] = {}  # the ids of the objects, by what has run in the command
@@ -94,6 +96,18 @@ class Garbage:
         self._balances[owner] = len(held) if is_exact else max(len(held), self._balances.get(owner, 0))
         self._held_before.setdefault(owner, set()).update(held)
 
+    def has_outlived_call(self) -> bool:
+        """Return whether the function of `begin`, which has just returned, has ended a call before all its objects."""
+        return (not isinstance(self._owner, Task) or has_ended(self._owner)) and bool(self.loose_objects())
+
+    def loose_objects(self) -> list[object]:
+        """Return the objects that no waiting task holds, if the function that has just returned has let go of one."""
+        self._settle()
+        if (owner := self._owner) is None or not self._is_suspect(owner, self._held_before[owner]):
+            return []
+        pending = self._pending_objects()
+        return [pending[each] for each in set(pending).difference(*self._held_by_tasks().values())]
+
     def excuse(self, function: Callable[[], T]) -> T:
         """Call a blocking step. Only the leader runs it, so its garbage is finalized once."""
         self._settle()
@@ -112,12 +126,14 @@ class Garbage:
         """End a command. Return what has run in it, and has let go of an object that may still exist."""
         self._settle()
         owners, self._held_before, self._owner = self._held_before, {}, None
-        suspects: list[Task | Garbage] = [self] if self._balances.pop(self, 0) > 0 else []
-        for owner, before in owners.items():
-            balance = self._balances.get(owner, 0)
-            if isinstance(owner, Task) and balance > 0 and self._count_reachable(owner, before) < balance:
-                suspects.append(owner)
+        suspects = [owner for owner, before in owners.items() if self._is_suspect(owner, before)]
+        self._balances.pop(self, None)
         return suspects
+
+    def _is_suspect(self, owner: Task | Garbage, before: set[int]) -> bool:
+        """Return whether a call's count exceeds what it holds. ``before`` has what it has held in this command."""
+        balance = self._balances.get(owner, 0)
+        return balance > 0 and (not isinstance(owner, Task) or self._count_reachable(owner, before) < balance)
 
     def _count_reachable(self, task: Task, before: set[int]) -> int:
         """Return how many objects a task holds, or has held and has left to their creator, as a child does."""
@@ -129,8 +145,7 @@ class Garbage:
     def collect(self, suspects: list[Task | Garbage]) -> bool:
         """Run the finalizers in reference cycles, unless tasks hold all objects. Return whether any has run."""
         pending = self._pending_ids()
-        tasks = [each for each, count in self._balances.items() if pending and count > 0 and isinstance(each, Task)]
-        held: dict[object, set[int]] = {each: self._held_by(each)[0] for each in tasks}
+        held = self._held_by_tasks() if pending else {}
         if loose := pending.difference(*held.values()):
             gc.collect()  # unwatched, because it also finalizes what steps, reads and other actors have left
         remaining = loose & self._pending_ids() if loose else loose
@@ -139,6 +154,10 @@ class Garbage:
         for each in filter(self._balances.__contains__, suspects):
             self._balances[each] = min(self._balances[each], len(held.get(each, ())) + len(remaining))
         return remaining != loose
+
+    def _held_by_tasks(self) -> dict[object, set[int]]:
+        tasks = [each for each, count in self._balances.items() if count > 0 and isinstance(each, Task)]
+        return {each: self._held_by(each)[0] for each in tasks}
 
     def _held_by(self, task: Task) -> tuple[set[int], bool]:
         """Return the ids of the counted objects that a task can reach, and whether the search has covered all."""
@@ -150,9 +169,13 @@ class Garbage:
         return held, is_complete
 
     def _pending_ids(self) -> set[int]:
-        """Return the ids of the objects that have yet to be finalized, apart from those older than their count."""
+        return set(self._pending_objects())
+
+    def _pending_objects(self) -> dict[int, object]:
+        """Return the objects that have yet to be finalized by their ids, apart from those older than their count."""
         pending = [each for each in _pending(self.kinds) if id(each) not in self._older_finalizers]
-        return {id(_finalized_by(each)) for each in pending if id(each) not in self._older}
+        objects = [_finalized_by(each) for each in pending if id(each) not in self._older]
+        return {id(each): each for each in objects}
 
 
 def _kind_of(value: Any) -> object:

@@ -6,24 +6,58 @@ have happened, or will, on the leader.
 
 from __future__ import annotations
 
+import gc
+from asyncio import _get_running_loop
 from collections.abc import Callable
 from sys import gettrace, settrace
 from types import FrameType
 from typing import Any
 
+from rayrdma.actors.replicated.watch.garbage import LEAVES_FINALIZER, Garbage
 from rayrdma.actors.replicated.watch.hook import ProfileHook
 from rayrdma.replication.coroutines.event_loop.tasks import Discarded
+from rayrdma.replication.coroutines.variables import free_with_cycles
 from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.state_machine.events import set_hook
 from rayrdma.replication.state_machine.execution import Execution
 
 
+class _LeftGarbage(BaseException):
+    """Replaces the outcome of a function that has let go of objects with a finalizer. Its argument lists them."""
+
+
 class EffectGuard(ProfileHook):
     """A hook that raises where the leader's would flag the call."""
 
+    _is_freeing = False
+
     def run(self, cls: type, function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
         # A collection would run the finalizers of unrelated objects here, and the guard would cut those short.
-        return without_collections(super().run, cls, function, args, kwargs)
+        return without_collections(self._run_guarded, cls, function, args, kwargs)
+
+    def _run_guarded(self, cls: type, function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
+        try:
+            return super().run(cls, function, args, kwargs)
+        except _LeftGarbage as left:
+            objects = left.args[0]
+        # This counts as an effect, because a copy without a guard would run those finalizers.
+        loop: Any = _get_running_loop()
+        self._execution.was_stopped = self._is_freeing = True
+        try:
+            if loop.current is not None:
+                super().run(cls, loop.discard_running, (loop.current.coroutine,), {})
+            gc.collect()  # the guard must stop no other finalizers
+            super().run(cls, free_with_cycles, (objects,), {})
+        finally:
+            self._is_freeing = False
+        if loop.current is not None:  # the step has no outcome any more; a callback needs none
+            raise Discarded(LEAVES_FINALIZER)
+        return None
+
+    def _check_garbage(self, garbage: Garbage) -> None:
+        is_restoring = getattr(_get_running_loop(), "host", None) is not None  # a discard frees its own garbage
+        if is_restoring and not self._is_freeing and (objects := garbage.loose_objects()):
+            raise _LeftGarbage(objects)
 
     def for_thread(self, function: Callable[..., Any]) -> Callable[..., Any]:
         return function  # no command ends for a copy, and the method itself is stopped before it starts a thread
@@ -38,6 +72,7 @@ class EffectGuard(ProfileHook):
         if not self._is_for_method(frame):
             return
         self._flag(what)
+        self._execution.was_stopped = True
         tracer, caller = gettrace(), frame.f_back or frame
 
         def install_again(*_: Any) -> None:

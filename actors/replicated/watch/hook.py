@@ -28,6 +28,7 @@ from rayrdma.actors.replicated.determinism.callers import PER_PROCESS_WORK, Call
 from rayrdma.actors.replicated.watch.changes import Changes
 from rayrdma.actors.replicated.watch.closed import ClosedCallTests
 from rayrdma.actors.replicated.watch.frames import FrameWatch
+from rayrdma.actors.replicated.watch.garbage import LEAVES_FINALIZER, Garbage
 from rayrdma.actors.replicated.watch.known import (
     INPUTS,
     OUTPUT_PACKAGES,
@@ -168,11 +169,17 @@ class ProfileHook(Hook):
         finally:
             self._verdicts, self._skipped, self._finished, self._passed = outer
             if verdicts.leftovers.garbage.kinds and self._verdicts.cls is object:
-                self._pause_collections()
+                self._check_garbage(verdicts.leftovers.garbage)
+
+    def _check_garbage(self, garbage: Garbage) -> None:
+        """Check what a function has left that has just returned. `undo_changes` finds the reference cycles."""
+        self._pause_collections()
+        if garbage.has_outlived_call():
+            self._flag(LEAVES_FINALIZER)
 
     def _pause_collections(self) -> None:
         """Keep a collection before `undo_changes` from running the function's finalizers on this replica, unnoticed."""
-        if self._execution.watch is self and gc.isenabled():  # no command ends for the guard of a copy
+        if gc.isenabled():
             self._has_paused_collections = True
             pause_collections()
 
@@ -630,7 +637,7 @@ class ProfileHook(Hook):
             suspects = leftovers.garbage.kinds and leftovers.garbage.end()
             # Even a pure finalizer may change the state, and a replay would run it later.
             if suspects and not self._execution.is_replay and leftovers.garbage.collect(suspects):
-                self._flag("leaves a finalizer to the garbage collector")
+                self._flag(LEAVES_FINALIZER)
             change = leftovers.end()
             self._change = self._change or change
         if self._has_paused_collections:

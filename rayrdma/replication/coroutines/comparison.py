@@ -85,6 +85,7 @@ def fingerprint(value: Any, loop: ReplicatedLoop) -> Fingerprint:
     """Return the fingerprint of an instance and its event loop."""
     walker = _Walker(loop)
     hashes = {number: walker.walk(content, number) for number, content in _contents(value, loop)}
+    hashes |= dict.fromkeys(loop.stopped)
     return Fingerprint(hashes.pop(0), hashes)
 
 

@@ -22,6 +22,7 @@ from rayrdma.replication.coroutines.scheduler import Scheduler
 from rayrdma.replication.serde.awaitables import AWAITABLE_TYPES, WithTasks
 from rayrdma.replication.serde.digest import decompose_part, digest
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.replication.state_machine.execution import Execution
 
 
 class Root(Record, frozen=True):
@@ -148,15 +149,24 @@ def run_again(machine: ActorMachine, scheduler: Scheduler, record: LoopRecord) -
                     with execution.replaying(), machine.method_context(replace(root.began, seed=int(root.seed))):
                         loop.parked[root.number].release()
                         loop.run_until_idle()
+                    _record_stop(execution, loop, root.number)
             with execution.replaying():
                 for orphan in [task for task in loop.parked.values() if task.origin is None]:
                     orphan.cancel()  # the state refers to it, but its parent has not created it again
                 loop.run_until_idle()
+            _record_stop(execution, loop, 0)
     finally:
         execution.blocks_effects, machine.moment, machine.outgoing, machine.seeded_at = False, moment, [], None
         loop.stored_children, loop.stored_timers = {}, {}
     loop.next_number = max(record.next_number, *(number + 1 for number in (0, *loop.tasks, *loop.timers)))
     scheduler.table = record.table.copy()
+
+
+def _record_stop(execution: Execution, loop: ReplicatedLoop, number: int) -> None:
+    """Blame a root for an effect that the guard has stopped. The root may wait as before, if only its child failed."""
+    if execution.was_stopped:
+        execution.was_stopped = False
+        loop.stopped.add(number)
 
 
 def undo_changes(value: Any, original: Any) -> list[Any]:

@@ -8,7 +8,6 @@ import weakref
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext
 from contextvars import copy_context
-from sys import modules
 from typing import Any
 
 from msgspec.structs import replace
@@ -36,7 +35,7 @@ from rayrdma.replication.coroutines.image import (
 from rayrdma.replication.coroutines.protocol import THROUGH_RAY, CallSuspended, read_tick
 from rayrdma.replication.coroutines.scheduler import Scheduler, new_loop
 from rayrdma.replication.coroutines.tail import Tail
-from rayrdma.replication.coroutines.variables import with_finalizers
+from rayrdma.replication.coroutines.variables import free_with_cycles, with_finalizers
 from rayrdma.replication.serde.calls import pack_exception, raised_in
 from rayrdma.replication.serde.collector import without_collections
 from rayrdma.replication.serde.values import dump
@@ -244,7 +243,7 @@ def _discard_silently(loop: ReplicatedLoop, cls: type) -> None:
             if survivors := without_collections(_discard_guarded, loop, cls, guard):
                 # These may be in reference cycles. The guard must stop their finalizers, but no others.
                 gc.collect()
-                guard.run(cls, _collect, (survivors,), {})
+                guard.run(cls, free_with_cycles, (survivors,), {})
             guard.undo_changes()  # otherwise a rollback would make the very change for which a step was refused
 
 
@@ -253,14 +252,3 @@ def _discard_guarded(loop: ReplicatedLoop, cls: type, guard: Watch) -> list[obje
     held = [*with_finalizers(loop, cls)]
     guard.run(cls, loop.discard, (), {})
     return [each for reference in held if (each := reference()) is not None]
-
-
-def _collect(objects: list[object]) -> None:
-    """Free some objects and their cycles. The collector's callbacks are left out, because the guard would stop them."""
-    callbacks = modules["gc"].callbacks  # the simulator gives this module a list that the collector does not use
-    removed, callbacks[:] = callbacks[:], []
-    try:
-        objects.clear()
-        gc.collect()
-    finally:
-        callbacks[:0] = removed

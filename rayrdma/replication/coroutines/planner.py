@@ -234,9 +234,9 @@ class Planner:
             self.state_needed_ns = now_ns
         return Tick(due_ns, skip=skip) if len(due) > len(skip) or loop.ready or loop.parked else None
 
-    def on_effect(self, tasks: list[Task]) -> None:
-        """Record that the timers of these tasks have had an outside effect in the latest tick."""
-        self._with_effects |= {task.label for task in tasks}
+    def on_effect(self, labels: Iterable[str]) -> None:
+        """Record that the timers of the tasks with these labels have had an outside effect in the latest tick."""
+        self._with_effects.update(labels)
 
     def on_pass(self, tick: Tick) -> None:
         """Record that the leader has executed one of this planner's ticks."""

@@ -84,7 +84,8 @@ class Scheduler:
     Attributes:
         calls: the tasks of the unfinished calls, by ticket.
         finished: a counter that grows whenever a suspended call finishes. Each change re-evaluates all polls.
-        with_effect: the tasks whose timers have caused the first outside effect of the latest tick.
+        with_effect: by number, the labels of the tasks whose timers have caused the latest tick's first outside effect.
+            The tasks themselves would keep their results and context variables from being finalized.
         muted: the numbers of the tasks that the leader mutes in the running command (see `muting`).
     """
 
@@ -92,7 +93,7 @@ class Scheduler:
         self._machine: ActorMachine = proxy(machine)
         self.loop, self.table, self.finished = loop, table, 0
         self.calls: dict[int, Task] = {}
-        self.with_effect: list[Task] = []
+        self.with_effect: dict[int, str] = {}
         self.muted: set[int] = set()
         self._tick_reason = ""
         self._outgoing_before_step, self._had_effect = 0, False
@@ -314,7 +315,7 @@ class Scheduler:
 
     def tick(self, tick: Tick) -> None:
         """Execute a `Tick`."""
-        loop, moment, self.with_effect = self.loop, self._machine.moment, []
+        loop, moment, self.with_effect = self.loop, self._machine.moment, {}
         self._tick_reason = tick.reason
         for ticket in tick.forget:
             self.table.take_result(ticket)
@@ -358,7 +359,7 @@ class Scheduler:
             return False
         has_changed = execution.watch.has_changed()
         if execution.effect and not had_effect:
-            self.with_effect = owners
+            self.with_effect = {task.number: task.label for task in owners}
         return has_changed or bool(execution.effect)
 
     def has_changed_outside(self) -> bool:

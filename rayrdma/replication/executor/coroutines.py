@@ -306,7 +306,7 @@ class CoroutineExecutor(StandAloneExecutor):
             scheduler.muted.clear()
         if resumes_work or marker.skipped:
             self._steps, self._steps_seed = marker.steps(), command[2].seed
-            self._acting = tuple(task.number for task in scheduler.with_effect)
+            self._acting = tuple(scheduler.with_effect)
             for callback in marker.skipped:  # a refusal puts it back
                 spent.pop(callback, None)
         self.size += max(0, scheduler.table.named.size - before)  # no sample predicts which command ends a workflow
@@ -398,7 +398,7 @@ class CoroutineExecutor(StandAloneExecutor):
             is_timer = info.method == TICK and not self._execution.has_dropped_inputs
             is_own = is_timer and any(map(self.machine.has_just_run, blockers))
             if is_timer and not is_own and self.planner is not None:
-                self.planner.on_effect(self.machine.scheduler.with_effect)
+                self.planner.on_effect(self.machine.scheduler.with_effect.values())
             if blockers:
                 self._force_base(moment, UNREPEATABLE_STEP if is_own else STATE_NEEDED, aborts_latest=True)
             return True

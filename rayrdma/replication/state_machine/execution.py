@@ -110,6 +110,7 @@ class Execution:
             empty if there was none.
         acting_message: the number of the message that has had that effect; 0 if the command has delivered none.
         blocks_effects: whether such an action raises an error instead, as it must while coroutines are restored.
+        was_stopped: whether the guard has stopped an effect since this was last reset.
         is_muted: whether the leader stops such an action, because a refused tick may have done it already (W7).
         clock_ns: the latest time that the command's clock has reached, in nanoseconds of log time; 0 if the command has
             neither read the clock nor slept. The next command starts no earlier.
@@ -161,6 +162,7 @@ class Execution:
         "sources",
         "threads",
         "unreproduced",
+        "was_stopped",
         "watch",
     )
 
@@ -170,7 +172,7 @@ class Execution:
         self.digest_work = WorkMeter()
         self.effect = ""
         self.acting_message = 0
-        self.blocks_effects = False
+        self.blocks_effects = self.was_stopped = False
         self.is_muted = self.is_by_state = False
         self.clock_ns = 0
         self.logged_clock_ns = 0

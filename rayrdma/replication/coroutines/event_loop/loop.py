@@ -127,6 +127,7 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
 
     Args:
         context: the context variables with which the actor's calls start.
+        stopped: in a guarded copy, the numbers of the roots that would repeat an effect if they ran again.
     Attributes:
         tasks: the unfinished tasks, by number.
         parked: those that wait to be started.
@@ -146,6 +147,7 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
 
     def __init__(self, context: Context | None = None) -> None:
         self.context = Context() if context is None else context
+        self.stopped: set[int] = set()
         self.tasks: dict[int, Task] = {}
         self.parked: dict[int, Task] = {}
         self.ready: deque[asyncio.Handle] = deque()
@@ -284,7 +286,7 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
                 _, task = self.tasks.popitem()
                 if task.coroutine is not None:
                     # A ``finally`` block can reset a context variable only in the task's own context.
-                    task.context.run(_discard_with_variables, task.coroutine, variables)
+                    task.context.run(self._discard_with_variables, task.coroutine, variables)
                 state_of(task).origin = None  # otherwise the finalizers of its arguments would run at any time
             for generator in [*self.loaded_frames]:  # one that is part of a cycle would be collected at any time
                 close_coroutine(generator)
@@ -292,6 +294,18 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
             asyncio._set_running_loop(outer)
         for container in self.parked, self.ready, self.timers:
             container.clear()
+
+    def _discard_with_variables(self, coroutine: Any, variables: dict[ContextVar[Any], Any]) -> None:
+        for variable, value in variables.items():
+            variable.set(value)
+        self.discard_running(coroutine)
+
+    def discard_running(self, coroutine: Any) -> None:
+        """End a coroutine from inside its task's context, and drop the values that it has put there."""
+        if coroutine is not None:
+            discard_coroutine(coroutine)
+        for variable in set(copy_context()) - set(self.context):  # otherwise they would be finalized at any time
+            variable.set(None)
 
     def add_timer(self, when: float, callback: Callable[..., object], *args: Any, context: Any = None) -> Timer:
         """Schedule a callback. Unlike a `DelayedCall`, it lasts only as long as the task that waits for it."""
@@ -432,12 +446,6 @@ async def call_when_due(when: float, callback: Callable[..., object], *args: Any
     finally:
         timer.cancel()
     callback(*args)
-
-
-def _discard_with_variables(coroutine: Any, variables: dict[ContextVar[Any], Any]) -> None:
-    for variable, value in variables.items():
-        variable.set(value)
-    discard_coroutine(coroutine)
 
 
 def _set_unless_done(future: asyncio.Future[None]) -> None:

@@ -16,6 +16,7 @@ from rayrdma import UsageError
 from rayrdma.replication.blobs.bundle import Bundle
 from rayrdma.replication.consensus.entries import StepInput
 from rayrdma.replication.consensus.interface import Moment
+from rayrdma.replication.coroutines import machine_commands
 from rayrdma.replication.coroutines.tail import MAX_TAIL_BYTES, Tail
 from rayrdma.replication.executor.executor import Executor
 from rayrdma.replication.state_machine import step_inputs
@@ -223,8 +224,8 @@ def test_a_message_with_too_many_inputs_is_not_retried_beside_a_blocker(cluster,
     assert "too large to log" in str(actor.status())
 
 
-@pytest.mark.parametrize(("padding", "report"), [(0, "note"), (1000, "contextlib.closing")], ids=["guarded", "hidden"])
-def test_the_garbage_collector_runs_no_step_for_a_discarded_copy(padding, report, cluster, runs, monkeypatch):
+@pytest.mark.parametrize(("is_hidden", "report"), [(False, "note"), (True, "contextlib.closing")])
+def test_the_garbage_collector_runs_no_step_for_a_discarded_copy(is_hidden, report, cluster, runs, monkeypatch):
     def rows():
         try:
             yield 1
@@ -232,12 +233,14 @@ def test_the_garbage_collector_runs_no_step_for_a_discarded_copy(padding, report
             note("close")
 
     async def reads(self):
-        cycle = [rows(), *range(padding)]
+        cycle = [rows(), *range(1000)]
         cycle.append(cycle)
         while next(cycle[0], None):
             await asyncio.sleep(5)
 
     ignored = []
+    if is_hidden:  # as in a compiled object that does not report its references
+        monkeypatch.setattr(machine_commands, "with_finalizers", lambda *_: ())
     monkeypatch.setattr(sys, "unraisablehook", lambda event: ignored.append(str(event.exc_value)))
     create(Async).wait(reads)
     gc.collect()

@@ -6,6 +6,7 @@ import os
 import tempfile
 import weakref
 from contextlib import contextmanager
+from contextvars import ContextVar
 from unittest.mock import patch
 
 import pytest
@@ -17,6 +18,8 @@ from rayrdma.replication.coroutines.variables import MAX_OBJECTS
 from rayrdma.testing import SimulatedCluster
 
 pytestmark = [pytest.mark.world, pytest.mark.versions]
+
+current = ContextVar("current")
 
 
 def write(file):
@@ -39,6 +42,16 @@ class Report:
         write(self.file)
 
 
+class Receipt(Report):
+    def __reduce__(self):
+        return str, ("receipt",)
+
+
+class SlottedReport:
+    __slots__ = ("file",)
+    __init__, __del__ = Report.__init__, Report.__del__
+
+
 class Socket:
     pass
 
@@ -48,6 +61,8 @@ def create(kind, file):
         next(value := rows(file))
     elif kind == "object":
         value = Report(file)
+    elif kind == "slots":
+        value = SlottedReport(file)
     else:
         weakref.finalize(value := Socket(), write, file)
     return value
@@ -100,8 +115,46 @@ class Reports:
         await asyncio.sleep(1)
         await asyncio.sleep(1)
 
-    def before_a_collection(self, file):
-        drop_in_cycle([create("object", file)])
+    async def keeping_a_long_cycle(self, kind, file):
+        cycle = [*([] for _ in range(MAX_OBJECTS)), [create(kind, file)]]
+        cycle.append(cycle)
+        await asyncio.sleep(1)
+        await asyncio.sleep(1)
+
+    async def keeping_a_variable(self, kind, file):
+        current.set([create(kind, file)])
+        await asyncio.sleep(1)
+        await asyncio.sleep(1)
+
+    def setting_a_variable(self, file):
+        current.set(Report(file))
+
+    def returning(self, file):
+        return Receipt(file)
+
+    async def returning_later(self, file):
+        await asyncio.sleep(1)
+        return Receipt(file)
+
+    async def dropping_a_childs_result(self, file):
+        asyncio.get_running_loop().create_task(self.returning_later(file))
+        await asyncio.sleep(2)
+
+    async def in_first_step_of_child(self, kind, file):
+        async def child():
+            current.set(value := create(kind, file))
+            return [value]
+
+        await asyncio.wait([asyncio.create_task(child())])
+        await asyncio.sleep(1)
+
+    async def in_first_callback(self, kind, file):
+        asyncio.get_running_loop().call_soon(lambda: drop_in_cycle([create(kind, file)]))
+        await asyncio.sleep(1)
+
+    async def in_first_step(self, kind, file):
+        drop_in_cycle([create(kind, file)])
+        await asyncio.sleep(1)
 
     async def holding(self, kind, steps):
         async def child(_):
@@ -140,14 +193,26 @@ def reports():
 
 
 @pytest.mark.sampled
-@pytest.mark.parametrize("kind", ["generator", "object", "finalize"])
+@pytest.mark.parametrize("kind", ["generator", "object", "slots", "finalize"])
 @pytest.mark.parametrize(
-    "method", ["at_once", "later", "in_next_command", "from_long_list", "in_child", "keeping_a_cycle"]
+    "method",
+    [
+        *("in_first_step", "in_first_step_of_child", "in_first_callback"),
+        *("at_once", "later", "in_next_command", "from_long_list", "in_child"),
+        *("keeping_a_cycle", "keeping_a_long_cycle", "keeping_a_variable"),
+    ],
 )
 def test_a_finalizer_runs_once_while_its_method_waits(method, kind):
     with reports() as (cluster, actor, file):
         _call = getattr(actor, method).remote(kind, file)
         cluster.advance(5)
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("method", ["setting_a_variable", "returning", "returning_later", "dropping_a_childs_result"])
+def test_a_finalizer_that_outlives_its_function_runs_once(method):
+    with reports() as (_, actor, file):
+        getattr(actor, method)(file)
 
 
 def test_the_guard_of_a_discarded_cycle_stops_no_callback_of_the_collector():
@@ -173,7 +238,7 @@ def test_a_collection_after_the_method_does_not_hide_its_finalizer():
     with reports() as (_, actor, file), patch.object(Garbage, "end", end):
         gc.enable()  # the simulator pauses it
         try:
-            actor.before_a_collection(file)
+            actor.in_first_step("object", file)
             assert gc.isenabled()
         finally:
             gc.disable()

@@ -1,14 +1,21 @@
 """The guard under which a copy's coroutines run stops only their own code."""
 
+import asyncio
 import gc
 import os
 import sys
+import tempfile
 from contextlib import suppress
 
+import pytest
+import ray
+
+import rayrdma
 from rayrdma.actors.replicated.watch.guard import EffectGuard
 from rayrdma.replication.consensus.interface import READ_MOMENT
 from rayrdma.replication.coroutines.event_loop.tasks import Discarded
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.testing import SimulatedCluster
 
 
 class Resource:
@@ -25,6 +32,48 @@ class Allocating:
 
     def clean_up(self):
         self.load = os.getloadavg()
+
+
+async def notify(file):
+    os.write(file, b"x")
+
+
+class Notifying:
+    """Each method waits in the same place whether or not its I/O has failed."""
+
+    async def in_forgotten_task(self, file):
+        asyncio.get_running_loop().create_task(notify(file))
+        return await asyncio.sleep(5, "done")
+
+    async def in_awaited_task(self, file):
+        await asyncio.wait([asyncio.create_task(notify(file))])
+        return await asyncio.sleep(5, "done")
+
+    async def in_gather(self, file):
+        await asyncio.gather(notify(file), return_exceptions=True)
+        return await asyncio.sleep(5, "done")
+
+    async def in_callback(self, file):
+        asyncio.get_running_loop().call_soon(lambda: os.write(file, b"x"))
+        return await asyncio.sleep(5, "done")
+
+    async def ignoring_errors(self, file):
+        with suppress(BaseException):
+            await notify(file)
+        return await asyncio.sleep(5, "done")
+
+
+@pytest.mark.world
+@pytest.mark.parametrize(
+    "method", ["in_forgotten_task", "in_awaited_task", "in_gather", "in_callback", "ignoring_errors"]
+)
+def test_a_call_that_survives_the_guard_is_not_copied_by_running_it_again(method):
+    with tempfile.TemporaryFile() as file, SimulatedCluster() as cluster:
+        actor = rayrdma.replicated(Notifying).remote()
+        call = getattr(actor, method).remote(file.fileno())
+        cluster.advance(1)
+        cluster.kill_leader(actor)
+        assert (ray.get(call, timeout=30), os.fstat(file.fileno()).st_size) == ("done", 1)
 
 
 def test_the_finalizer_of_an_unrelated_object_is_not_cut_short(tmp_path):
