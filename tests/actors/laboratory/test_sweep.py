@@ -63,6 +63,29 @@ def test_axes_links_and_a_behaviour_reach_the_cluster_and_the_samples_return(eng
 def test_a_live_point_that_fails_is_a_row(tmp_path):
     result = Sweep([FAILS], processes=range(1, 6), engine="ray", timeout=3).run(tmp_path)
     assert [*pandas.read_csv(result.table).verdict] == ["decided", "error", "lost", "violated", "timeout"]
+    assert result.retries == 2
+
+
+DIES_ONCE = """
+import os, ray
+from rayrdma import Protocol
+
+class Mine(Protocol):
+    name, needs_memories, elects = "mine", False, False
+
+    async def propose(self, value):
+        if ray.is_initialized() and os.path.exists(marker := {marker!r}):  # the simulator runs it first
+            os.remove(marker)
+            os._exit(1)
+        self.process.decide("v0")
+"""
+
+
+def test_a_live_point_that_loses_its_actor_runs_again(tmp_path):
+    (marker := tmp_path / "marker").touch()
+    (tmp_path / "mine.py").write_text(DIES_ONCE.format(marker=str(marker)))
+    result = Sweep([f"{tmp_path}/mine.py:Mine"], processes=[1], engine="ray", timeout=30).run(tmp_path / "out")
+    assert (result.verdicts, result.retries, marker.exists()) == ({"decided": 1}, 1, False)
 
 
 READS_ON_RAY = """

@@ -214,14 +214,16 @@ class Sweep:
                 bounds = self._prove_bounds(pool, pending, saved, progress)
                 self._measure_all(pool, pending, bounds, saved, progress)
                 return pool.retries
-        from rayrdma.actors.ray_support.cluster import ray_session  # imported late: imports Ray
+        from rayrdma.actors.laboratory.ray_tasks import MAX_RUNS  # imported late: imports Ray
+        from rayrdma.actors.ray_support.cluster import ray_session
 
         with ray_session(self._address):
             with local_pool() as pool:
                 bounds = self._prove_bounds(pool, pending, saved, progress)
             self._find_files_of_live_points(pending, saved)
-            self._measure_all(CallersThread(), pending, bounds, saved, progress)
-        return 0
+            driver = CallersThread(lambda measured: measured.row.verdict == LOST, MAX_RUNS)
+            self._measure_all(driver, pending, bounds, saved, progress)
+        return driver.retries
 
     def _find_files_of_live_points(self, pending: Sequence[Point], saved: SavedRows) -> None:
         """Save the files that the smallest point of each of the user's protocols reads."""

@@ -63,17 +63,33 @@ class _LocalPool:
 
 
 class CallersThread:
-    """Runs one call at a time, within `submit`. Each call must enforce its timeout itself."""
+    """Runs one call at a time, within `submit`. Each call must enforce its timeout itself.
 
-    max_in_flight, retries = 1, 0
+    Args:
+        is_lost: returns whether a call's result says that a worker or a node has failed, so that it must run again.
+        max_runs: how often a call may start.
+    """
+
+    max_in_flight = 1
+
+    def __init__(self, is_lost: Callable[[Any], bool], max_runs: int) -> None:
+        self._is_lost, self._max_runs = is_lost, max_runs
+        self.retries = 0
 
     def submit(self, call: Callable[[], Any], timeout: float | None) -> Future[Any]:
         future: Future[Any] = Future()
         try:
-            future.set_result(call())
+            future.set_result(self._run(call))
         except Exception as error:
             future.set_exception(error)
         return future
+
+    def _run(self, call: Callable[[], Any]) -> Any:
+        for _ in range(self._max_runs - 1):
+            if not self._is_lost(result := call()):
+                return result
+            self.retries += 1
+        return call()
 
     def result(self, begun: Future[Any]) -> Any:
         return begun.result()
