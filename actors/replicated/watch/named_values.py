@@ -34,7 +34,7 @@ from rayrdma.replication.serde.paths import attributes_of
 _ATTRIBUTE_STORES = "STORE_ATTR", "DELETE_ATTR"
 _COMPUTING_NAMES = frozenset({"getattr", "setattr", "delattr", "vars", "__dict__", "attrgetter"})
 _CLASS_NAMES = "type", "__class__"
-_COMPILED_CALLERS = frozenset({"partial", "map", "starmap", "call_soon", "call_later"})
+_COMPILED_CALLERS = frozenset({"partial", "map", "starmap", "filter", "run"})
 _GENERATED_NAME = re.compile(r"__|@py")  # Python's own, and those in the assertions that pytest has rewritten
 
 

@@ -30,6 +30,8 @@ FORMAT_WITH_FITTING = 8
 """Release 0.6.0. An upgrade matches all Enum members by name, fills in defaults, and frees an idle loop's permit."""
 FORMAT_WITH_READINGS = 8
 """Release 0.6.0. A command's inputs include its readings of ``perf_counter``, ``getpid`` and the environment."""
+FORMAT_WITH_EXECUTOR_CALLS = 8
+"""Release 0.6.0. A clock or a generator that is passed to ``asyncio.to_thread`` is the log's, and not the replica's."""
 
 KEY_SUFFIX = b"\1"
 """Ends each new key. Release 0.4.0 ignores the number, and would replay a key of 32 bytes under the rules of 0.3.0."""

@@ -132,7 +132,7 @@ class StepMarker:
         scheduler = self._scheduler
         trigger, self._workflow = self._triggers.pop(id(handle), (0, 0))
         if not (self._resumes_work or self._spent):
-            return scheduler.run_user_code(handle._run)  # type: ignore[no-any-return]
+            return scheduler.loop.run_callback(handle)
         callback = self._blamed = describe(handle, trigger, self._workflow)
         if (spent := find_spent(handle, callback, self._spent)) is not None:
             self.skipped.append(spent)
@@ -142,7 +142,7 @@ class StepMarker:
         first_new = scheduler.loop.next_number
         self._hide_effect()
         try:
-            scheduler.run_user_code(handle._run)
+            scheduler.loop.run_callback(handle)
         finally:
             self._blame_effect()
         self._creators |= dict.fromkeys(range(first_new, scheduler.loop.next_number), callback)

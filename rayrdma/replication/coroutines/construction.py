@@ -43,6 +43,10 @@ class ConstructionLoop(ReplicatedLoop):
         """Return False, because a constructor is never replayed."""
         return False
 
+    def sees_executor_calls(self) -> bool:
+        """Return True, for the same reason."""
+        return True
+
     def call_soon(self, callback: Any, *args: Any, context: Any = None) -> Any:
         if isinstance(
             getattr(callback, "__self__", None), asyncio.Task

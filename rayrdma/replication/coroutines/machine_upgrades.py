@@ -179,6 +179,8 @@ class UpgradeLayer(BaseLayer):
         roots = [family[0] for family in scheduler.roots().values()]
         record = record_loop(scheduler.loop, scheduler.table, roots)
         target = self.blank_copy() if trial else self
+        if trial:  # the new code may have I/O above a wait, which each replica would then repeat
+            target.execution.add_guard()
         wrap, loop = with_origins(self.value, roots), new_loop(target)
         value = convert_state(self, self._load_version, self.version, version, trial, wrap, loop)
         target._pending_loop = loop, record
@@ -217,7 +219,7 @@ class UpgradeLayer(BaseLayer):
         self._set_state(value, b"")
         assert self.scheduler is not None
         loop, original = self.scheduler.loop, load_state(state, type(value))
-        wrong = (families.keys() - loop.tasks.keys()) | tasks_with_other_timers(old.loop, loop)
+        wrong = (families.keys() - loop.tasks.keys()) | tasks_with_other_timers(old.loop, loop) | loop.stopped
         # A second run makes no calls, so a task that needs the result of one would wait forever.
         if UNMADE_CALL in pending_references([task.coroutine for task in loop.tasks.values()]):
             wrong = {*families}

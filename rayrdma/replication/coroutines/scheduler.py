@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.formats import (
     FORMAT_WITH_CANCEL_TREES,
+    FORMAT_WITH_EXECUTOR_CALLS,
     FORMAT_WITH_NAMED_CALLS_IN_TREES,
     FORMAT_WITH_QUEUE_LIMIT,
 )
@@ -37,7 +38,7 @@ from rayrdma.replication.coroutines.cancellation import cancel_tree
 from rayrdma.replication.coroutines.event_loop.failed_frames import delays_finalizer
 from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
 from rayrdma.replication.coroutines.event_loop.refusals import refusal_in
-from rayrdma.replication.coroutines.event_loop.tasks import Task, close_coroutine, state_of
+from rayrdma.replication.coroutines.event_loop.tasks import Discarded, Task, close_coroutine, state_of
 from rayrdma.replication.coroutines.muting import CutShort, run_muted
 from rayrdma.replication.coroutines.named_calls import CALL_PREFIX, MAX_ID_CHARS, TASK_PREFIX, number_in
 from rayrdma.replication.coroutines.protocol import (
@@ -368,6 +369,12 @@ class Scheduler:
         return execution.watch is not None and not execution.is_replay and execution.watch.has_changed()
 
     def _start_parked(self) -> None:
+        execution = self._machine.execution
+        if self.loop.collected and execution.watch is not None and not execution.is_replay:
+            # Only the leader cleans these up. The state that it then logs replaces those of the followers.
+            execution.effect = execution.effect or "cleans up an async generator that was left in a reference cycle"
+            while self.loop.collected:
+                self.loop.close_generator(self.loop.collected.pop(0), self.loop.context.copy())
         if self.loop.parked:
             for number in sorted(self.loop.parked):
                 self.loop.parked[number].release()
@@ -449,6 +456,10 @@ class Scheduler:
     def predates_steps(self) -> bool:
         """Return whether a release without steps has logged the running command."""
         return predates_steps(self._machine)
+
+    def sees_executor_calls(self) -> bool:
+        """Return whether a function such as ``time.sleep`` counts as the method's call if an executor makes it."""
+        return self._machine.moment.format >= FORMAT_WITH_EXECUTOR_CALLS
 
     def mark_beginning(self, task: Task) -> Moment:
         """Record that a task starts now, and return the moment with which it would be run again."""
@@ -575,8 +586,8 @@ class Scheduler:
 
     def is_interruption(self, error: BaseException) -> bool:
         """Return whether an exception must end the command, by the rule of `ActorMachine.call`."""
-        if isinstance(error, StopIteration | CodeUnavailable | InvariantBroken):
-            return not isinstance(error, StopIteration)
+        if isinstance(error, StopIteration | Discarded | CodeUnavailable | InvariantBroken):
+            return isinstance(error, CodeUnavailable | InvariantBroken)
         return self._machine.is_interruptible() and find_interruption(error) is not None
 
 

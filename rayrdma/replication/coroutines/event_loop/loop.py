@@ -7,6 +7,7 @@ the same steps in the same order.
 from __future__ import annotations
 
 import asyncio
+import gc
 import math
 import sys
 from collections import deque
@@ -18,6 +19,7 @@ from typing import Any, Protocol
 from weakref import WeakSet
 
 from rayrdma.model.errors import UsageError
+from rayrdma.replication.coroutines.event_loop.compiled_calls import call_visibly, made_visible
 from rayrdma.replication.coroutines.event_loop.origins import origin_of
 from rayrdma.replication.coroutines.event_loop.refusals import RefusingLoop, refuse_waiting
 from rayrdma.replication.coroutines.event_loop.tasks import Task, close_coroutine, discard_coroutine, state_of
@@ -36,6 +38,9 @@ class Host(Protocol):
 
     def predates_steps(self) -> bool:
         """Return whether a release without steps has logged the running command."""
+
+    def sees_executor_calls(self) -> bool:
+        """Return whether a function such as ``time.sleep`` counts as the method's call if an executor makes it."""
 
     def mark_beginning(self, task: Task) -> Any:
         """Record that a task starts now, and return the value for its `Task.began`."""
@@ -138,6 +143,7 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
         current: the task that is running.
         watcher: set only while the leader executes a command for the first time.
         generators: the async generators that have started, and still exist.
+        collected: those that await their cleanup, and that each replica's garbage collector finds at another time.
         loaded_frames: the other generators and the coroutines that were loaded from their frames, and still exist.
         unlinked: the steps that remain before such coroutines can continue.
         semaphores: enforce ``max_concurrency``, by the name of the concurrency group.
@@ -158,6 +164,7 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
         self.stored_children: dict[int, deque[int]] = {}
         self.stored_timers: dict[int, deque[tuple[float, int]]] = {}
         self.generators: WeakSet[Any] = WeakSet()
+        self.collected: list[Any] = []
         self.loaded_frames: WeakSet[Any] = WeakSet()
         self.unlinked: list[Callable[[], object]] = []
         self.semaphores: dict[str, asyncio.Semaphore] = {}
@@ -203,7 +210,7 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
                 if type(getattr(handle._callback, "__self__", None)) is Task:  # it reports its own step
                     handle._run()
                 elif watcher is None:
-                    self.host.run_user_code(handle._run)
+                    self.run_callback(handle)
                 else:
                     watcher.run_callback(handle)
                 if self._interruption is not None:
@@ -212,12 +219,22 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
                     watcher.check_refusal()
         return not ready
 
+    def run_callback(self, handle: Any) -> None:
+        """Run a callback that is due."""
+        handle._callback, handle._args = made_visible(handle._callback, handle._args)
+        self.host.run_user_code(handle._run)
+
     def finalize_generator(self, generator: Any) -> None:
         """Let an async generator that a method has abandoned run its ``finally`` blocks, as asyncio does."""
-        if self.host is not None and asyncio._get_running_loop() is self:
-            state_of(self.create_task(generator.aclose())).label = generator.__name__
-        elif not self._is_closed:  # the garbage collector has run between commands
-            self.ready.append(asyncio.Handle(self.finalize_generator, (generator,), self, self.context.copy()))
+        # Only the cyclic collector marks an object before it finalizes it.
+        if self.host is not None and asyncio._get_running_loop() is self and not gc.is_finalized(generator):
+            self.close_generator(generator)
+        elif not self._is_closed:
+            self.collected.append(generator)
+
+    def close_generator(self, generator: Any, context: Context | None = None) -> None:
+        """Start a task that runs an async generator's cleanup."""
+        state_of(self.create_task(generator.aclose(), context=context)).label = generator.__name__
 
     def fire_timers(self, now: float, skipped: Container[int], is_last: Callable[[list[Task]], bool]) -> None:
         """Fire the timers that are due, the earliest first. The loop becomes idle between different deadlines.
@@ -292,7 +309,7 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
                 close_coroutine(generator)
         finally:
             asyncio._set_running_loop(outer)
-        for container in self.parked, self.ready, self.timers:
+        for container in self.parked, self.ready, self.timers, self.collected:
             container.clear()
 
     def _discard_with_variables(self, coroutine: Any, variables: dict[ContextVar[Any], Any]) -> None:
@@ -370,7 +387,8 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
     def _schedule(self, when: float, callback: Any, args: tuple[Any, ...], context: Any) -> Timer | DelayedCall:
         if str(sys._getframe(2).f_globals.get("__name__")).startswith("asyncio."):
             return self.add_timer(when, callback, *args, context=context)
-        task = self.create_task(call_when_due(when, callback, *args), context=context)
+        function, args = made_visible(callback, args)
+        task = self.create_task(call_when_due(when, function, *args), context=context)
         state_of(task).label = getattr(callback, "__name__", "a callback")
         return DelayedCall(task, when)
 
@@ -405,6 +423,8 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
     def run_in_executor(self, executor: Any, func: Any, *args: Any) -> Any:
         """Call the function at once, because a thread would finish at a different point on each replica."""
         future = self.create_future()
+        if self.host is None or self.host.sees_executor_calls():
+            func, args = call_visibly, (func, *args)
         try:
             future.set_result(func(*args))
         except Exception as error:

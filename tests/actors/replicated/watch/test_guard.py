@@ -39,7 +39,14 @@ async def notify(file):
 
 
 class Notifying:
-    """Each method waits in the same place whether or not its I/O has failed."""
+    def ping(self):
+        return "pong"
+
+    async def directly(self, file):
+        await notify(file)
+        await asyncio.sleep(100)
+
+    # Each of the others waits in the same place whether or not its I/O has failed.
 
     async def in_forgotten_task(self, file):
         asyncio.get_running_loop().create_task(notify(file))
@@ -74,6 +81,37 @@ def test_a_call_that_survives_the_guard_is_not_copied_by_running_it_again(method
         cluster.advance(1)
         cluster.kill_leader(actor)
         assert (ray.get(call, timeout=30), os.fstat(file.fileno()).st_size) == ("done", 1)
+
+
+@pytest.mark.world
+def test_a_restore_does_not_take_the_guard_for_a_signal():
+    with tempfile.TemporaryFile() as file, SimulatedCluster() as cluster:
+        actor = rayrdma.replicated(Notifying).options(name="notifying").remote()
+        _call = actor.directly.remote(file.fileno())
+        actor.ping()
+        cluster.restart()
+        assert (actor.ping(), os.fstat(file.fileno()).st_size) == ("pong", 1)
+
+
+@pytest.mark.world
+def test_an_upgrade_does_not_run_new_io_above_a_wait():
+    class Shop:
+        async def order(self, file):
+            await asyncio.sleep(100)
+
+    old = rayrdma.replicated(Shop)
+
+    class Shop:
+        async def order(self, file):
+            os.write(file, b"x")
+            await asyncio.sleep(100)
+
+    with tempfile.TemporaryFile() as file, SimulatedCluster() as cluster:
+        _call = (actor := old.remote()).order.remote(file.fileno())
+        cluster.advance(1)
+        with pytest.raises(rayrdma.UsageError, match="nothing was upgraded"):
+            actor.upgrade(rayrdma.replicated(Shop))
+        assert os.fstat(file.fileno()).st_size == 0
 
 
 def test_the_finalizer_of_an_unrelated_object_is_not_cut_short(tmp_path):

@@ -19,6 +19,7 @@ from rayrdma.laboratory.mutants.diff import read_patches
 from tests.actors.replicated.watch import (
     outside_idioms,
     test_bad_input,
+    test_callbacks,
     test_cleanup,
     test_cost,
     test_documents,
@@ -68,6 +69,7 @@ spares_bystander = test_cleanup.test_a_call_that_a_refused_step_wakes_runs_once_
 repeats_nothing = test_refused_wakeups.test_a_call_that_is_refused_after_a_wait_is_cancelled_and_repeats_nothing
 finalizes_once = test_garbage.test_a_finalizer_runs_once_while_its_method_waits
 mails_once = test_refused_messages.test_only_the_message_at_fault_fails_and_none_repeats_its_io
+collects_once = test_callbacks.test_an_async_generator_in_a_cycle_is_cleaned_up_once_if_the_followers_collect_it_first
 undoes_stock = test_holdings.test_so_is_one_of_a_class_attribute_or_a_default
 SCENARIOS = {
     "replaced_hook": partial(is_refused, "replacing_for_a_while"),
@@ -116,6 +118,11 @@ SCENARIOS = {
     "survived_guard": partial(
         test_guard.test_a_call_that_survives_the_guard_is_not_copied_by_running_it_again, "in_gather"
     ),
+    "unguarded_upgrade": test_guard.test_an_upgrade_does_not_run_new_io_above_a_wait,
+    "executor_call": partial(test_callbacks.test_a_compiled_function_runs_once, "in_thread"),
+    "compiled_callback": partial(test_callbacks.test_a_compiled_function_runs_once, "soon"),
+    "compiled_timer": partial(test_callbacks.test_a_compiled_function_runs_once, "later"),
+    "collected_generator": collects_once,
     "inside_a_hook": test_guard.test_a_copy_that_is_discarded_inside_a_hook_has_no_effect,
     "own_work": test_bad_input.test_what_rayrdma_calls_for_its_own_work_is_not_watched,
     "named_client": lambda: test_bad_input.verdict("draw", "") == "flagged" or pytest.fail("it was replayed"),

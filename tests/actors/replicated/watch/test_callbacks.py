@@ -1,0 +1,112 @@
+"""What the event loop calls for a method counts as its own call, even if it is compiled or left to the collector."""
+
+import asyncio
+import contextvars
+import functools
+import gc
+import os
+import random
+import sys
+import tempfile
+import time
+from contextlib import contextmanager
+from functools import partial
+from types import AsyncGeneratorType
+
+import pytest
+
+import rayrdma
+from rayrdma.replication.coroutines.event_loop.compiled_calls import call_visibly
+from rayrdma.testing import SimulatedCluster
+
+pytestmark = [pytest.mark.world, pytest.mark.versions]
+
+
+async def rows(file):
+    try:
+        yield 1
+    finally:
+        os.write(file, b"x")
+
+
+class Writer:
+    """The functions arrive as arguments, so that no method names them."""
+
+    def __init__(self):
+        self.values = []
+
+    async def in_thread(self, write, file):
+        await asyncio.to_thread(write, file, b"x")
+
+    async def before_a_wait(self, write, file):
+        await asyncio.to_thread(write, file, b"x")
+        await asyncio.sleep(1)
+
+    async def in_executor(self, write, file):
+        await asyncio.get_running_loop().run_in_executor(None, partial(write, file), b"x")
+
+    async def soon(self, write, file):
+        asyncio.get_running_loop().call_soon(write, file, b"x")
+
+    async def later(self, write, file):
+        asyncio.get_running_loop().call_later(1, partial(write, file, b"x"))
+
+    async def in_context(self, _, file):
+        contextvars.copy_context().run(os.write, file, b"x")
+
+    async def reading(self):
+        self.values += await asyncio.to_thread(time.time), await asyncio.to_thread(random.random)
+        self.values.append(await asyncio.to_thread(sorted, [1, 2], reverse=True))
+
+    async def leaving_a_generator(self, file):
+        await anext(stream := rows(file))
+        cycle = [stream]
+        cycle.append(cycle)
+
+    def get(self):
+        return self.values
+
+
+@contextmanager
+def writer():
+    """Yield a cluster, an actor and a file's descriptor. Check that one byte is written to it, whatever follows."""
+    with tempfile.TemporaryFile() as file, SimulatedCluster() as cluster:
+        yield cluster, (actor := rayrdma.replicated(Writer).remote()), file.fileno()
+        cluster.advance(5)
+        cluster.kill_leader(actor)
+        assert (actor.get(), os.fstat(file.fileno()).st_size) == ([], 1)
+
+
+@pytest.mark.parametrize("method", ["in_thread", "before_a_wait", "in_executor", "soon", "later", "in_context"])
+def test_a_compiled_function_runs_once(method):
+    with writer() as (_, actor, file):
+        getattr(actor, method)(os.write, file)
+
+
+def test_a_clock_or_a_pure_function_in_a_thread_is_replayed(caplog):
+    with SimulatedCluster() as cluster:
+        actor = rayrdma.replicated(Writer).remote()
+        actor.reading()
+        cluster.advance(1)
+        assert not caplog.text
+        values = actor.get()
+        cluster.kill_leader(actor)
+        assert (actor.get(), values[2]) == (values, [2, 1])
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="placeholders are new in Python 3.14")
+def test_the_arguments_of_a_partial_keep_their_places():
+    assert call_visibly(partial(pow, functools.Placeholder, 2, mod=7), 3, mod=5) == 4
+
+
+def test_an_async_generator_in_a_cycle_is_cleaned_up_once_if_the_followers_collect_it_first():
+    with writer() as (cluster, actor, file):
+        actor.leaving_a_generator(file)
+        cluster.advance(1)
+        found = [each for each in gc.get_objects() if type(each) is AsyncGeneratorType and each.__name__ == "rows"]
+        found = [each for each in found if each.ag_frame][:1]  # the oldest is the leader's
+        for _ in "followers", "leader":
+            gc.collect()
+            actor.get()
+            cluster.advance(1)
+            found.clear()
