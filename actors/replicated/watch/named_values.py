@@ -32,9 +32,9 @@ from rayrdma.actors.replicated.watch.uses import CHANGING_FUNCTIONS, ITEM, RESUL
 from rayrdma.replication.serde.paths import attributes_of
 
 _ATTRIBUTE_STORES = "STORE_ATTR", "DELETE_ATTR"
-_COMPUTING_NAMES = frozenset({"getattr", "setattr", "delattr", "vars", "__dict__", "attrgetter"})
+_COMPUTING_NAMES = frozenset({"getattr", "setattr", "delattr", "vars", "__dict__", "attrgetter", "methodcaller"})
 _CLASS_NAMES = "type", "__class__"
-_COMPILED_CALLERS = frozenset({"partial", "map", "starmap", "filter", "run"})
+_COMPILED_CALLERS = frozenset({"partial", "map", "starmap", "filter", "run", "methodcaller"})
 _GENERATED_NAME = re.compile(r"__|@py")  # Python's own, and those in the assertions that pytest has rewritten
 
 

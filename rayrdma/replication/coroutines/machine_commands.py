@@ -211,7 +211,7 @@ class CommandLayer(ActorMachine):
         if self.scheduler is None:
             return math.inf
         loop = self.scheduler.loop
-        return 1 if loop.ready or loop.parked else max(1, loop.next_deadline * 1e9 + ROUNDING_NS)
+        return 1 if loop.ready or loop.parked or loop.collected else max(1, loop.next_deadline * 1e9 + ROUNDING_NS)
 
     def keep_alive_seconds(self, moment: Moment) -> float:
         scheduler = self.scheduler

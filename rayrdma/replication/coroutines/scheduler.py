@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 from collections.abc import Callable, Collection, Container, Iterable, Sequence
 from contextlib import nullcontext
 from decimal import setcontext
@@ -368,13 +369,33 @@ class Scheduler:
         execution = self._machine.execution
         return execution.watch is not None and not execution.is_replay and execution.watch.has_changed()
 
+    def close_abandoned_generators(self) -> None:
+        """Start the cleanup of the async generators in reference cycles, which no snapshot would include.
+
+        Only the leader does. The state that it then logs replaces those of the followers.
+        """
+        loop, execution = self.loop, self._machine.execution
+        may_be_abandoned = any(each.ag_frame is not None for each in loop.outlived)
+        loop.outlived.clear()
+        if execution.watch is None or execution.is_replay:
+            return
+        if may_be_abandoned:
+            gc.collect()
+        while loop.collected:
+            execution.effect = execution.effect or "leaves an async generator in a reference cycle"
+            loop.close_generator(loop.collected.pop(0), loop.context.copy())
+
+    def _pass_generators_on(self, task: Task) -> None:
+        """Give the async generators of a task that has ended to its call, or to the loop if that has ended too."""
+        state = state_of(task)
+        if not state.generators:
+            return
+        if (root := self.calls.get(state.ticket, task)) is task:
+            self.loop.outlived |= state.generators
+        else:
+            state_of(root).generators = state.generators.union(state_of(root).generators or ())
+
     def _start_parked(self) -> None:
-        execution = self._machine.execution
-        if self.loop.collected and execution.watch is not None and not execution.is_replay:
-            # Only the leader cleans these up. The state that it then logs replaces those of the followers.
-            execution.effect = execution.effect or "cleans up an async generator that was left in a reference cycle"
-            while self.loop.collected:
-                self.loop.close_generator(self.loop.collected.pop(0), self.loop.context.copy())
         if self.loop.parked:
             for number in sorted(self.loop.parked):
                 self.loop.parked[number].release()
@@ -528,6 +549,7 @@ class Scheduler:
     def on_task_end(self, task: Task, outcome: BaseException) -> bool:
         """Record a call's result, or the failure of a task that nobody waits for. Return whether to free its frames."""
         self.table.aborted.pop(task.number, None)
+        self._pass_generators_on(task)
         is_error = not isinstance(outcome, StopIteration | asyncio.CancelledError)
         has_frames = not isinstance(outcome, StopIteration)
         if not isinstance(task.origin, CallOrigin):

@@ -7,13 +7,13 @@ the same steps in the same order.
 from __future__ import annotations
 
 import asyncio
-import gc
 import math
 import sys
 from collections import deque
 from collections.abc import Callable, Container, Iterator
 from contextlib import contextmanager
 from contextvars import Context, ContextVar, copy_context
+from gc import is_finalized
 from heapq import heapify, heappop, heappush
 from typing import Any, Protocol
 from weakref import WeakSet
@@ -47,6 +47,9 @@ class Host(Protocol):
 
     def run_user_code(self, function: Callable[..., Any], *args: Any) -> Any:
         """Call a step of a coroutine, or a callback."""
+
+    def close_abandoned_generators(self) -> None:
+        """Start the cleanup of those of `ReplicatedLoop.outlived` and `collected` that nothing refers to."""
 
     def before_step(self) -> None:
         """Record that a task's coroutine is about to run."""
@@ -143,6 +146,7 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
         current: the task that is running.
         watcher: set only while the leader executes a command for the first time.
         generators: the async generators that have started, and still exist.
+        outlived: those whose call or background task has just ended.
         collected: those that await their cleanup, and that each replica's garbage collector finds at another time.
         loaded_frames: the other generators and the coroutines that were loaded from their frames, and still exist.
         unlinked: the steps that remain before such coroutines can continue.
@@ -164,6 +168,7 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
         self.stored_children: dict[int, deque[int]] = {}
         self.stored_timers: dict[int, deque[tuple[float, int]]] = {}
         self.generators: WeakSet[Any] = WeakSet()
+        self.outlived: WeakSet[Any] = WeakSet()
         self.collected: list[Any] = []
         self.loaded_frames: WeakSet[Any] = WeakSet()
         self.unlinked: list[Callable[[], object]] = []
@@ -186,7 +191,7 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
             if outer is not None and outer_task is not None:
                 asyncio._leave_task(outer, outer_task)
             asyncio._set_running_loop(self)
-            sys.set_asyncgen_hooks(self.generators.add, self.finalize_generator)
+            sys.set_asyncgen_hooks(self._add_generator, self.finalize_generator)
             yield
         finally:
             self._last_time_ns, self.host = host.now_ns(False), None
@@ -199,6 +204,8 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
         """Run the ready callbacks and those that they schedule. Return False if `MAX_PASSES` were not enough."""
         ready, watcher = self.ready, self.watcher
         for _ in range(MAX_PASSES):
+            if not ready and (self.outlived or self.collected):
+                self.host.close_abandoned_generators()
             if not ready:
                 return True
             for _ in range(len(ready)):
@@ -224,10 +231,17 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
         handle._callback, handle._args = made_visible(handle._callback, handle._args)
         self.host.run_user_code(handle._run)
 
+    def _add_generator(self, generator: Any) -> None:
+        self.generators.add(generator)
+        if self.current is not None:
+            state = state_of(self.current)
+            state.generators = state.generators or WeakSet()
+            state.generators.add(generator)
+
     def finalize_generator(self, generator: Any) -> None:
         """Let an async generator that a method has abandoned run its ``finally`` blocks, as asyncio does."""
         # Only the cyclic collector marks an object before it finalizes it.
-        if self.host is not None and asyncio._get_running_loop() is self and not gc.is_finalized(generator):
+        if self.host is not None and asyncio._get_running_loop() is self and not is_finalized(generator):
             self.close_generator(generator)
         elif not self._is_closed:
             self.collected.append(generator)

@@ -9,6 +9,7 @@ from contextlib import suppress
 from contextvars import Context
 from operator import attrgetter
 from typing import Any, Protocol
+from weakref import WeakSet
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.coroutines.event_loop.failed_frames import drop_tracebacks
@@ -39,6 +40,7 @@ class TaskState:
         restarts: whether the task is parked again when its coroutine ends.
         is_doomed: whether the coroutine is closed at its next step, because it has ignored its cancellation.
         ticket: that of the call from which the task descends; 0 if there is none.
+        generators: the async generators that it has started, or its call's finished tasks have; None if there are none.
         first_step, stored_wait: see `Task.continue_after`.
     """
 
@@ -50,6 +52,7 @@ class TaskState:
     restarts = False
     is_doomed = False
     ticket = 0
+    generators: WeakSet[Any] | None = None
     first_step: asyncio.Handle
     stored_wait: Iterator[Any] | None = None
 

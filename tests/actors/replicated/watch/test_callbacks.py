@@ -4,6 +4,7 @@ import asyncio
 import contextvars
 import functools
 import gc
+import operator
 import os
 import random
 import sys
@@ -12,6 +13,7 @@ import time
 from contextlib import contextmanager
 from functools import partial
 from types import AsyncGeneratorType
+from unittest.mock import patch
 
 import pytest
 
@@ -33,7 +35,7 @@ class Writer:
     """The functions arrive as arguments, so that no method names them."""
 
     def __init__(self):
-        self.values = []
+        self.values, self.lock = [], asyncio.Lock()
 
     async def in_thread(self, write, file):
         await asyncio.to_thread(write, file, b"x")
@@ -54,14 +56,43 @@ class Writer:
     async def in_context(self, _, file):
         contextvars.copy_context().run(os.write, file, b"x")
 
+    async def by_name(self, _, file):
+        operator.methodcaller("write", file, b"x")(os)
+
     async def reading(self):
         self.values += await asyncio.to_thread(time.time), await asyncio.to_thread(random.random)
         self.values.append(await asyncio.to_thread(sorted, [1, 2], reverse=True))
 
-    async def leaving_a_generator(self, file):
-        await anext(stream := rows(file))
-        cycle = [stream]
+    async def leaving_a_generator(self, file, seconds):
+        cycle = [rows(file)]
         cycle.append(cycle)
+        await anext(cycle[0])
+        del cycle
+        await asyncio.sleep(seconds)
+
+    async def keeping_an_error(self, how):
+        async def locked_rows():
+            async with self.lock:
+                yield 1
+
+        stream = locked_rows()
+        try:
+            raise ValueError(await (anext(stream) if how == "itself" else asyncio.ensure_future(anext(stream))))
+        except ValueError as error:
+            _last_error = error
+
+    async def breaking(self):
+        async for _ in self.counted_rows():
+            break
+
+    async def counted_rows(self):
+        try:
+            yield 1
+        finally:
+            self.values.append("closed")
+
+    def is_locked(self):
+        return self.lock.locked()
 
     def get(self):
         return self.values
@@ -77,7 +108,9 @@ def writer():
         assert (actor.get(), os.fstat(file.fileno()).st_size) == ([], 1)
 
 
-@pytest.mark.parametrize("method", ["in_thread", "before_a_wait", "in_executor", "soon", "later", "in_context"])
+@pytest.mark.parametrize(
+    "method", ["in_thread", "before_a_wait", "in_executor", "soon", "later", "in_context", "by_name"]
+)
 def test_a_compiled_function_runs_once(method):
     with writer() as (_, actor, file):
         getattr(actor, method)(os.write, file)
@@ -99,9 +132,26 @@ def test_the_arguments_of_a_partial_keep_their_places():
     assert call_visibly(partial(pow, functools.Placeholder, 2, mod=7), 3, mod=5) == 4
 
 
+@pytest.mark.parametrize("how", ["itself", "child"])
+def test_an_async_generator_that_a_call_leaves_in_a_cycle_is_cleaned_up_with_that_call(how):
+    with SimulatedCluster() as cluster:
+        actor = rayrdma.replicated(Writer).options(name="writer").remote()
+        actor.keeping_an_error(how)
+        cluster.restart()
+        assert not actor.is_locked()
+
+
+def test_one_that_it_only_leaves_early_is_replayed_and_costs_no_collection(caplog):
+    with SimulatedCluster():
+        actor = rayrdma.replicated(Writer).remote()
+        with patch.object(gc, "collect") as collect:
+            actor.breaking()
+        assert (actor.get(), collect.called, caplog.text) == (["closed"], False, "")
+
+
 def test_an_async_generator_in_a_cycle_is_cleaned_up_once_if_the_followers_collect_it_first():
     with writer() as (cluster, actor, file):
-        actor.leaving_a_generator(file)
+        _call = actor.leaving_a_generator.remote(file, 100)
         cluster.advance(1)
         found = [each for each in gc.get_objects() if type(each) is AsyncGeneratorType and each.__name__ == "rows"]
         found = [each for each in found if each.ag_frame][:1]  # the oldest is the leader's

@@ -122,6 +122,9 @@ SCENARIOS = {
     "executor_call": partial(test_callbacks.test_a_compiled_function_runs_once, "in_thread"),
     "compiled_callback": partial(test_callbacks.test_a_compiled_function_runs_once, "soon"),
     "compiled_timer": partial(test_callbacks.test_a_compiled_function_runs_once, "later"),
+    "abandoned_generator": partial(
+        test_callbacks.test_an_async_generator_that_a_call_leaves_in_a_cycle_is_cleaned_up_with_that_call, "itself"
+    ),
     "collected_generator": collects_once,
     "inside_a_hook": test_guard.test_a_copy_that_is_discarded_inside_a_hook_has_no_effect,
     "own_work": test_bad_input.test_what_rayrdma_calls_for_its_own_work_is_not_watched,
