@@ -105,8 +105,10 @@ class Garbage:
         self._settle()
         if (owner := self._owner) is None or not self._is_suspect(owner, self._held_before[owner]):
             return []
-        pending = self._pending_objects()
-        return [pending[each] for each in set(pending).difference(*self._held_by_tasks().values())]
+        pending, held = self._pending_objects(), [*self._held_by_tasks().values()]
+        tasks = getattr(asyncio._get_running_loop(), "tasks", {}).values()
+        held += (self._held_by(each)[0] for each in tasks if each.began is None)  # these have no count yet
+        return [pending[each] for each in set(pending).difference(*held)]
 
     def excuse(self, function: Callable[[], T]) -> T:
         """Call a blocking step. Only the leader runs it, so its garbage is finalized once."""

@@ -21,6 +21,7 @@ import pandas as pd
 import pytest
 
 import rayrdma
+from rayrdma.actors.replicated.watch.garbage import Garbage
 from rayrdma.actors.replicated.watch.leftovers import Leftovers
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.instance import load_state, pack_initial_state, pack_state
@@ -321,6 +322,7 @@ def unwatched(monkeypatch):
     """Let a call that is not due add a finalizer, as an earlier release did."""
     monkeypatch.setattr(Leftovers, "begin", lambda _: None)
     monkeypatch.setattr(Leftovers, "end", lambda _: "")
+    monkeypatch.setattr(Garbage, "has_outlived_call", lambda _: False)  # it relies on `Leftovers.begin`
 
 
 FAULTS = {"reduce": "__reduce__ omits it", "finalize": "weakref.finalize of a", "del": "Link.__del__ runs"}

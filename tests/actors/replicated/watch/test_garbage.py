@@ -171,6 +171,12 @@ class Reports:
         _rows = [{"cells": [index]} for index in range(MAX_OBJECTS - 1)]
         await outer()
 
+    async def handing_over(self):
+        async def keep(_):
+            await asyncio.sleep(100)
+
+        self.task = asyncio.create_task(keep(Report(0)))
+
     async def stepping(self):
         await pause()
 
@@ -251,6 +257,12 @@ def test_an_object_that_a_call_shares_with_its_children_costs_no_search_per_step
         actor.holding(kind, 0)  # the call that starts a count answers for all earlier references
         actor.holding(kind, 12)
     assert search.call_count < 5
+
+
+def test_a_call_that_leaves_its_object_to_a_new_task_is_not_flagged(caplog):
+    with SimulatedCluster():
+        rayrdma.replicated(Reports).remote().handing_over()
+    assert "finalizer to the garbage collector" not in caplog.text
 
 
 def test_discarding_a_call_that_awaits_a_step_costs_no_collection():
