@@ -55,7 +55,8 @@ class EffectGuard(ProfileHook):
         return None
 
     def _check_garbage(self, garbage: Garbage) -> None:
-        is_restoring = getattr(_get_running_loop(), "host", None) is not None  # a discard frees its own garbage
+        # A muted task's garbage is found by `undo_changes`, and a discard, which has no host, frees its own.
+        is_restoring = self._execution.blocks_effects and getattr(_get_running_loop(), "host", None) is not None
         if is_restoring and not self._is_freeing and (objects := garbage.loose_objects()):
             raise _LeftGarbage(objects)
 

@@ -141,7 +141,7 @@ def run_again(machine: ActorMachine, scheduler: Scheduler, record: LoopRecord) -
         if isinstance(task.origin, Origin):
             state_of(task).origin = task.origin.substituted(TheActor, machine.value)
     try:
-        execution.blocks_effects = True
+        execution.blocks_effects, execution.was_stopped = True, False  # the guard of a muted task sets it too
         with loop.running(scheduler):
             loop.run_until_idle()
             for root in record.roots:
