@@ -377,7 +377,7 @@ class Scheduler:
         loop, execution = self.loop, self._machine.execution
         may_be_abandoned = any(each.ag_frame is not None for each in loop.outlived)
         loop.outlived.clear()
-        if execution.watch is None or execution.is_replay:
+        if execution.is_replay:
             return
         if may_be_abandoned:
             gc.collect()
