@@ -254,23 +254,23 @@ class Snapshots:
         self._increment_budget_bytes -= draft.increment_bytes
         draft.chunks, draft.increments = [], []
 
-    def add(self, slot: int, batches: Sequence[bytes], spare_bytes: int = 0) -> bool:
+    def add(self, slot: int, batches: Sequence[bytes], measure_spare: Callable[[], int] = int) -> bool:
         """Extend the latest snapshot to ``slot`` by appending the batches since it was taken.
 
         Return False if a full snapshot is needed instead, for example because the batches do not fit or outgrow the
-        state by more than ``spare_bytes``. Large batches use half of those first, and so postpone the next draft. They
+        state by more than the spare bytes. Large batches use half of those first, and so postpone the next draft. They
         are quick to replay, whereas a draft copies the whole state twice.
         """
-        size, draft, exempt_bytes = sum(map(len, batches)), self.draft, 0
-        if draft is None and spare_bytes:
-            large_bytes = sum(len(batch) for batch in batches if len(batch) >= MIN_TAIL_BYTES)
-            exempt_bytes = max(0, min(large_bytes, spare_bytes // 2 - self._exempt_bytes))
-        size, spare_bytes = size - exempt_bytes, max(0, spare_bytes - self._exempt_bytes - exempt_bytes)
+        size, draft = sum(map(len, batches)), self.draft
         if draft is not None and draft.is_complete:
             budget = max(draft.size, MIN_INCREMENT_BUDGET_BYTES) - draft.increment_bytes
             base, count = draft.base, len(draft.chunks) + len(draft.increments)
         else:
             base, budget, count = self._base, self._increment_budget_bytes, len(self._chunks)
+        large_bytes = sum(len(batch) for batch in batches if len(batch) >= MIN_TAIL_BYTES) if draft is None else 0
+        spare_bytes = measure_spare() if large_bytes or size > budget else 0  # measuring takes as long as many calls
+        exempt_bytes = max(0, min(large_bytes, spare_bytes // 2 - self._exempt_bytes))
+        size, spare_bytes = size - exempt_bytes, max(0, spare_bytes - self._exempt_bytes - exempt_bytes)
         if base <= self._inherited_slot or size > budget + spare_bytes:
             return False
         chunks = self._split_into_chunks(slot, encode_record(batches))

@@ -319,10 +319,9 @@ class ReplicaState:
             return True
         if since > len(self._batches):
             return False
-        spare_bytes = (
-            self.spare_bytes() if self.snapshots.may_exceed_budget and self.sessions.copies_in_background else 0
-        )
-        return self.snapshots.add(self.applied, self.batches_after(self.snapshots.slot), spare_bytes)
+        has_spare = self.snapshots.may_exceed_budget and self.sessions.copies_in_background
+        batches = self.batches_after(self.snapshots.slot)
+        return self.snapshots.add(self.applied, batches, self.spare_bytes if has_spare else int)
 
     def spare_bytes(self) -> int:
         """Return by how much a snapshot may exceed its budget. A bulk load does that before the next copy is ready."""
