@@ -217,7 +217,7 @@ def replay_in_subprocess(
             result = call_confirmed(call, partial(replay_pool, stored, name, accept, without, packs=False))
     else:
         imitates = snapshot.replays_differently()
-        run = partial(replay, shape_for(NO_LIMIT), stored, name, bool(accept), drops, avoids_tail=imitates)
+        run = partial(replay, shape_for(NO_LIMIT), stored, name, bool(accept), drops, imitates, is_check=is_check)
         result = call_confirmed(call, partial(as_check, run) if is_check else run)
         if imitates and not isinstance(result, str):  # the replicas imitate nothing when they load the result
             result = call(partial(check_opens, result, name), optimize=None) or result

@@ -88,6 +88,7 @@ def replay(
     drops: bool = False,
     avoids_tail: bool = False,
     keeps_history: bool = False,
+    is_check: bool = False,
 ) -> Snapshot:
     """Replay an actor's stored state, and return the result as the snapshot from which the next cluster starts.
 
@@ -96,6 +97,7 @@ def replay(
         drops: whether to end the waiting calls and tasks, even if their frames cannot be loaded.
         avoids_tail: whether the result should have no commands to replay, as far as that needs no eviction.
         keeps_history: whether to prepare for a resulting state that cannot be pickled.
+        is_check: whether the result is discarded.
     """
     snapshot = read_snapshot(stored.state)
     if other_python := snapshot.python != PYTHON_VERSION:
@@ -116,6 +118,8 @@ def replay(
             raise SystemExit(f"{difference}; {replay_remedy(name)}")
         logger.warning("accepted for %r: %s", name, difference)
     warn_unverified(name, replayed)
+    if is_check:  # the real actor still has the calls that end below, and will run their cleanup itself
+        machine.execution.add_guard()
     if isinstance(machine, DroppingMachine):
         _drop_coroutines(machine, name, replayed.time)
     new_base_reason = ""
@@ -131,7 +135,7 @@ def replay(
         if new_base_reason or drops or (keeps_history and not first):
             raise SystemExit(_explain_unpicklable_state(problem, modules, shape, stored, name)) from error
         if not first:
-            return replay(shape, stored, name, accept, drops, avoids_tail, keeps_history=True)
+            return replay(shape, stored, name, accept, drops, avoids_tail, keeps_history=True, is_check=is_check)
         logger.warning("%r takes no writes until a call removes a value, because %s", name, problem)
     code = read_code(machine.version) if machine.version else snapshot.code
     if other_python:
@@ -205,7 +209,9 @@ def _first_snapshot(machine: ActorMachine, time_ns: int, new_base_reason: str, a
     moment = _new_moment(time_ns)
     # A restore ends only the calls that the exit of their callers would end.
     tickets = [each for each in scheduler.awaited_tickets() if call_record(scheduler.calls[each]).caller != SENDER]
-    tick = Tick(cancel=tickets, forget=[*scheduler.table.results], reason="the actor was restored without its caller")
+    # Their cleanup may do I/O, so it waits for a leader, which watches it (E7). Only a new base cannot wait for that.
+    results, reason = [*scheduler.table.results], "the actor was restored without its caller"
+    tick = Tick(cancel=tickets, forget=results, reason=reason, only_cancels=not new_base_reason)
     machine.call(TICK, tick.arguments, moment)
     if new_base_reason:
         machine.force_base(moment, new_base_reason)

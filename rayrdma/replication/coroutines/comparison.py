@@ -65,7 +65,8 @@ class Fingerprint(NamedTuple):
     """Hashes of everything on which an actor's future depends. None stands for something that cannot be inspected.
 
     Attributes:
-        state: covers the instance with its waiters, the timers that belong to no task, and the ready callbacks.
+        state: covers the instance with its waiters, the timers that belong to no task, the ready callbacks, and
+            the number of async generators, of which an abandoned one has yet to clean up.
         tasks: covers each task, by number.
     """
 
@@ -120,7 +121,7 @@ def _contents(value: Any, loop: ReplicatedLoop) -> Iterator[tuple[int, list[Any]
     timers = defaultdict(list)
     for _, timer in sorted(loop.timers.items()):
         timers[timer.owner if timer.owner in loop.tasks else 0].append(timer)
-    yield 0, [value, timers[0], *loop.ready]
+    yield 0, [value, timers[0], len(loop.open_generators), *loop.ready]
     for number, task in sorted(loop.tasks.items()):
         yield number, _task_content(task, timers[number])
 

@@ -120,6 +120,7 @@ def resume_frames(scheduler: Scheduler, record: LoopRecord) -> None:
     loop.next_number = record.next_number
     with loop.running(scheduler):
         link(loop)
+    loop.unlinked.clear()  # this frees the abandoned async generators, whose cleanup only the leader may start
     for task in loop.tasks.values():
         if isinstance(task.origin, CallOrigin):
             scheduler.calls[task.origin.record.ticket] = task

@@ -78,6 +78,7 @@ class Tick(Record, frozen=True):
         cancel_id: the id of a call or task to cancel with all that it awaits. Such a tick does nothing else.
         forget_calls: the finished calls whose ids and results to drop. Such a tick does nothing else.
         only: the numbers of the tasks whose timers may fire. If it is empty, that is all but those in ``skip``.
+        only_cancels: whether to leave the cleanup of the cancelled calls to the next command.
     """
 
     due_ns: int = 0
@@ -94,6 +95,7 @@ class Tick(Record, frozen=True):
     cancel_id: str = ""
     forget_calls: ForgetCalls | None = None
     only: Sequence[int] = ()
+    only_cancels: bool = False
 
     @property
     def args(self) -> tuple[bytes]:

@@ -333,6 +333,8 @@ class Scheduler:
             cancelled = [task for task in _found(self.calls, tick.cancel) if not call_record(task).cancelled_because]
             for task in cancelled + _found(loop.tasks, tick.abort):
                 self.abort(task, tick.reason)
+            if tick.only_cancels:
+                return
             for task in _found(loop.tasks, tick.restart):
                 if not task.restarts:
                     self._report(task, f"was restarted from its first line, because {tick.reason}")
@@ -388,6 +390,8 @@ class Scheduler:
     def _pass_generators_on(self, task: Task) -> None:
         """Give the async generators of a task that has ended to its call, or to the loop if that has ended too."""
         state = state_of(task)
+        if self.loop.generators and self.loop.tasks.keys() <= {task.number}:
+            self.loop.outlived |= self.loop.generators  # those that were loaded belong to no task
         if not state.generators:
             return
         if (root := self.calls.get(state.ticket, task)) is task:

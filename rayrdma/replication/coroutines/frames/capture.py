@@ -45,7 +45,8 @@ class WithLoop(WithTasks):
         ready = [as_wakeup(handle._callback) or handle for handle in loop.ready]  # type: ignore[attr-defined]
         parked = [*loop.parked.values()]
         markers = EndOfState(), DeferredVariables()
-        return loading.fill_loop, (self.value, markers, loop.semaphores, tasks, parked, loop.timers, ready)
+        content = loop.semaphores, tasks, parked, loop.timers, ready
+        return loading.fill_loop, (self.value, markers, *content, *loop.open_generators)
 
 
 def _parts_of(task: Task) -> tuple[dict[str, Any], tuple[dict[str, Any], list[Any]]]:

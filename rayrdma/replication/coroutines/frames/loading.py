@@ -148,8 +148,13 @@ def _add_callbacks(future: asyncio.Future[Any], callbacks: list[Any]) -> None:
             future.add_done_callback(entry[0], context=entry[1])
 
 
-def fill_loop(value: Any, _: object, semaphores: Any, tasks: Any, parked: Any, timers: Any, ready: Any) -> Any:
-    """Give the loading loop the rest of its content, and return the actor's instance."""
+def fill_loop(
+    value: Any, _: object, semaphores: Any, tasks: Any, parked: Any, timers: Any, ready: Any, *_generators: Any
+) -> Any:
+    """Give the loading loop the rest of its content, and return the actor's instance.
+
+    The pickle lists all async generators, so that the loop also cleans up those to which nothing refers.
+    """
     loop = loading_loop()
     loop.semaphores = semaphores
     for handle in loop.ready:
@@ -175,4 +180,3 @@ def link(loop: ReplicatedLoop) -> None:
     """Complete the coroutines that were loaded into a running loop. This runs none of their code."""
     for step in loop.unlinked:
         step()
-    loop.unlinked.clear()

@@ -13,11 +13,14 @@ import time
 from contextlib import contextmanager
 from functools import partial
 from types import AsyncGeneratorType
-from unittest.mock import patch
+from unittest.mock import DEFAULT, patch
 
 import pytest
+from ray.exceptions import ActorDiedError
 
 import rayrdma
+from rayrdma.actors.replicated.persistence import replay
+from rayrdma.actors.replicated.persistence.backups import list_stored_actors
 from rayrdma.replication.coroutines.event_loop.compiled_calls import call_visibly
 from rayrdma.testing import SimulatedCluster
 
@@ -70,12 +73,44 @@ class Writer:
         del cycle
         await asyncio.sleep(seconds)
 
-    async def keeping_an_error(self, how):
-        async def locked_rows():
-            async with self.lock:
-                yield 1
+    async def locked_rows(self):
+        async with self.lock:
+            yield 1
 
-        stream = locked_rows()
+    async def abandoning_a_lock(self, when):
+        cycle = None
+        while True:  # a run from the first line waits at the same place, but without the generator
+            await asyncio.sleep(1)
+            if "end" in self.values:
+                return cycle and None
+            if self.values and not self.lock.locked():
+                self.values.clear()
+                cycle = [self.locked_rows()]
+                cycle.append(cycle)
+                await anext(cycle[0])
+                if when == "unread":
+                    _stream = cycle.pop(0)
+                elif when == "early":
+                    cycle = None
+
+    def put(self, value):
+        self.values.append(value)
+
+    async def cleaning_up(self, write, file, seconds):
+        try:
+            await asyncio.sleep(seconds)
+        finally:
+            write(file, b"x")
+
+    async def sleeping_twice(self):
+        await asyncio.sleep(1)
+        await asyncio.sleep(1000)
+
+    def copy_state(self):
+        os.listdir("/")
+
+    async def keeping_an_error(self, how):
+        stream = self.locked_rows()
         try:
             raise ValueError(await (anext(stream) if how == "itself" else asyncio.ensure_future(anext(stream))))
         except ValueError as error:
@@ -102,7 +137,7 @@ class Writer:
 def writer():
     """Yield a cluster, an actor and a file's descriptor. Check that one byte is written to it, whatever follows."""
     with tempfile.TemporaryFile() as file, SimulatedCluster() as cluster:
-        yield cluster, (actor := rayrdma.replicated(Writer).remote()), file.fileno()
+        yield cluster, (actor := rayrdma.replicated(Writer).options(name="writer").remote()), file.fileno()
         cluster.advance(5)
         cluster.kill_leader(actor)
         assert (actor.get(), os.fstat(file.fileno()).st_size) == ([], 1)
@@ -114,6 +149,29 @@ def writer():
 def test_a_compiled_function_runs_once(method):
     with writer() as (_, actor, file):
         getattr(actor, method)(os.write, file)
+
+
+def test_the_cleanup_of_a_call_that_a_restore_cancels_runs_once():
+    with writer() as (cluster, actor, file):
+        _waiting = actor.sleeping_twice.remote()  # blocks a new base, so the snapshot has commands to replay
+        cluster.advance(2)
+
+        def call():
+            with pytest.raises(ActorDiedError):
+                actor.cleaning_up(os.write, file, 1000)
+
+        cluster.run(call, lambda: (cluster.advance(1), cluster.restart()))
+
+
+def test_a_check_with_another_python_runs_no_cleanup():
+    def check():
+        cluster.advance(1)
+        with patch.multiple(replay, PYTHON_VERSION="3.10", forbid_pickled_code=DEFAULT, _check_only_own_code=DEFAULT):
+            (found,) = list_stored_actors(*cluster._replicas.storage_paths, check=True)
+        assert (found.trouble, os.fstat(file).st_size) == ("", 0)
+
+    with writer() as (cluster, actor, file):
+        cluster.run(partial(actor.cleaning_up, os.write, file, 5), check)
 
 
 def test_a_clock_or_a_pure_function_in_a_thread_is_replayed(caplog):
@@ -137,6 +195,23 @@ def test_an_async_generator_that_a_call_leaves_in_a_cycle_is_cleaned_up_with_tha
     with SimulatedCluster() as cluster:
         actor = rayrdma.replicated(Writer).options(name="writer").remote()
         actor.keeping_an_error(how)
+        cluster.restart()
+        assert not actor.is_locked()
+
+
+@pytest.mark.parametrize("when", ["early", "late", "unread"])
+def test_a_snapshot_of_a_waiting_call_keeps_the_cleanup_of_its_async_generator(when):
+    with SimulatedCluster() as cluster:
+        actor = rayrdma.replicated(Writer).options(name="writer").remote()
+        _call = actor.abandoning_a_lock.remote(when)
+        actor.put("begin")
+        cluster.advance(2)
+        assert actor.is_locked()
+        actor.copy_state()
+        cluster.restart()
+        actor.put("end")
+        cluster.advance(2)
+        assert not actor.is_locked()
         cluster.restart()
         assert not actor.is_locked()
 

@@ -71,6 +71,7 @@ finalizes_once = test_garbage.test_a_finalizer_runs_once_while_its_method_waits
 mails_once = test_refused_messages.test_only_the_message_at_fault_fails_and_none_repeats_its_io
 collects_once = test_callbacks.test_an_async_generator_in_a_cycle_is_cleaned_up_once_if_the_followers_collect_it_first
 undoes_stock = test_holdings.test_so_is_one_of_a_class_attribute_or_a_default
+keeps_a_generator = test_callbacks.test_a_snapshot_of_a_waiting_call_keeps_the_cleanup_of_its_async_generator
 SCENARIOS = {
     "replaced_hook": partial(is_refused, "replacing_for_a_while"),
     "lost_hook": test_bad_input.test_a_call_that_catches_an_interrupt_is_refused_whatever_it_raises,
@@ -126,6 +127,11 @@ SCENARIOS = {
         test_callbacks.test_an_async_generator_that_a_call_leaves_in_a_cycle_is_cleaned_up_with_that_call, "itself"
     ),
     "collected_generator": collects_once,
+    "generator_in_frames": partial(keeps_a_generator, "early"),
+    "generator_in_base": partial(keeps_a_generator, "early"),
+    "loaded_generator": partial(keeps_a_generator, "late"),
+    "cleanup_in_restore": test_callbacks.test_the_cleanup_of_a_call_that_a_restore_cancels_runs_once,
+    "cleanup_in_check": test_callbacks.test_a_check_with_another_python_runs_no_cleanup,
     "inside_a_hook": test_guard.test_a_copy_that_is_discarded_inside_a_hook_has_no_effect,
     "own_work": test_bad_input.test_what_rayrdma_calls_for_its_own_work_is_not_watched,
     "named_client": lambda: test_bad_input.verdict("draw", "") == "flagged" or pytest.fail("it was replayed"),
