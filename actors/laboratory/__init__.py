@@ -1,1 +1,0 @@
-"""The Ray actors of an experiment (coordinator, processes and memories), fault injection, and benchmark actors."""
