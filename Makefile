@@ -10,7 +10,7 @@ STAMP := $(VENV)/installed-$(firstword $(shell pwd | cksum))
 ISOLATION := $(if $(shell command -v cc),--no-build-isolation)
 # The sources of the C extensions. A change to one of them triggers a reinstall.
 KERNELS := $(wildcard setup.py clusters/*.c rayrdma/laboratory/simulator/batch/*.c rayrdma/transports/shm/*.[ch] \
-	rayrdma/transports/*.[ch] rayrdma/transports/shm/words.py rayrdma/replication/serde/*.[ch])
+	rayrdma/transports/*.[ch] rayrdma/transports/shm/words.py rayrdma/framework/core/serde/*.[ch])
 
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 # The tests start hundreds of processes; without cached bytecode, each would recompile every module.
@@ -89,14 +89,14 @@ test-browser: $(STAMP) ## test the diagrams in Chromium (the installed one, or o
 	$(SUITES) browser
 
 kills: $(STAMP) ## kill -9 protocol leaders, log leaders and the processes of replicated actors at random points
-	$(BIN)/python -m tests.actors.kills
+	$(BIN)/python -m tests.kills.main
 
 soak: $(STAMP) ## run the soak test: 100 times as many schedules, examples and kills as the tests, and the combined workload
 	$(BIN)/python -m pytest -m "not world and $(WITHOUT_RAY)" \
 		--times 100 --timeout 0 -o faulthandler_timeout=0 -n auto --dist worksteal
 	$(BIN)/python -m tests.simulation.mutants
 	$(BIN)/python -m tests.simulation --seconds 1200 --workers $$(nproc) --all-paths
-	$(BIN)/python -m tests.actors.kills --leaders 800
+	$(BIN)/python -m tests.kills.main --leaders 800
 	$(BIN)/python -m pytest -m live tests/transports/parity --times 20 --timeout 0 -o faulthandler_timeout=0
 
 bench: $(STAMP) ## measure decisions, transports and the simulator on this machine

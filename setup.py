@@ -17,7 +17,7 @@ ZIG = [sys.executable, "-m", "ziglang", "cc", "-mcpu=baseline"]  # by default, z
 DEFAULT_CC = (os.environ.get("CC") or sysconfig.get_config_var("CC")).split()[0]
 FALLBACK_CC = None if shutil.which(DEFAULT_CC) else ["cc"] if shutil.which("cc") else ZIG
 TRANSPORTS = Path("rayrdma/transports")
-SERDE = Path("rayrdma/replication/serde")
+SERDE = Path("rayrdma/framework/core/serde")
 SHM, PYTHON_ABI = TRANSPORTS / "shm", str(TRANSPORTS / "python_abi.h")
 WORDS = {name: value for name, value in runpy.run_path(str(SHM / "words.py")).items() if name.isupper()}
 
@@ -48,11 +48,11 @@ setup(
         ),
         kernels("rayrdma.transports.packets", TRANSPORTS / "packets.c", depends=[PYTHON_ABI]),
         kernels(
-            "rayrdma.replication.serde.digest_kernel",
+            "rayrdma.framework.core.serde.digest_kernel",
             SERDE / "digest_kernel.c",
             depends=[PYTHON_ABI, str(SERDE / "blake2b.h")],
         ),
-        kernels("rayrdma.replication.serde.set_kernel", SERDE / "set_kernel.c", depends=[PYTHON_ABI]),
+        kernels("rayrdma.framework.core.serde.set_kernel", SERDE / "set_kernel.c", depends=[PYTHON_ABI]),
         kernels("rayrdma.laboratory.simulator.batch._kernels", Path("rayrdma/laboratory/simulator/batch/kernels.c")),
         kernels("rayrdma.clusters._attack_kernels", Path("clusters/attack_kernels.c"), libraries=["m"]),
     ],

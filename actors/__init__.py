@@ -1,10 +1,5 @@
-"""Everything that runs on Ray: the replicated-actor framework, the laboratory's actors, and what both share."""
+"""The Ray actors of an experiment: its coordinator, processes and memories."""
 
-import sys
+from rayrdma.system.platform import require_linux
 
-from rayrdma.model.errors import EnvironmentProblem
-
-if sys.platform != "linux":
-    raise EnvironmentProblem(
-        f"rayrdma's actors need Linux, not {sys.platform}; use a Linux container or virtual machine, or WSL 2"
-    )
+require_linux()

@@ -22,11 +22,11 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 import cloudpickle
 import msgspec
 
+from rayrdma.framework.core.serde.file_names import keep_file_names
+from rayrdma.framework.core.serde.struct_classes import describe_struct
 from rayrdma.laboratory.faults.behaviour import Behaviour
 from rayrdma.model.errors import UsageError
 from rayrdma.model.protocol import Protocol
-from rayrdma.replication.serde.file_names import keep_file_names
-from rayrdma.replication.serde.struct_classes import describe_struct
 
 keep_file_names()
 

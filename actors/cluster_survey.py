@@ -10,11 +10,11 @@ import ray
 from ray.exceptions import RayError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from rayrdma.actors.laboratory.participant_actor import ParticipantHost, this_site
-from rayrdma.actors.laboratory.route_probe import CallProbes, RouteProbe, Site, calling, survey
-from rayrdma.actors.laboratory.transport_choice import AUTO, Choice, TransportChooser
-from rayrdma.actors.ray_support.cluster import ray_lost_error, ray_session
-from rayrdma.actors.ray_support.nodes import addresses, first_nodes, run_on_nodes, this_node_id
+from rayrdma.actors.participant_actor import ParticipantHost, this_site
+from rayrdma.actors.route_probe import CallProbes, RouteProbe, Site, calling, survey
+from rayrdma.actors.transport_choice import AUTO, Choice, TransportChooser
+from rayrdma.system.ray_support.cluster import ray_lost_error, ray_session
+from rayrdma.system.ray_support.nodes import addresses, first_nodes, run_on_nodes, this_node_id
 from rayrdma.transports.links import CARRIER
 
 TIMEOUT_S = 120.0

@@ -24,18 +24,18 @@ from ray.exceptions import GetTimeoutError, RayActorError, RayError, RayTaskErro
 from ray.util.client import ray as client
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from rayrdma.actors.laboratory.coordinator_actor import CoordinatorActor
-from rayrdma.actors.laboratory.footprint import require_ram
-from rayrdma.actors.laboratory.observing import RoundRecord, observe
-from rayrdma.actors.laboratory.reports import InstanceReport
-from rayrdma.actors.laboratory.wiring import Transports, Wiring
-from rayrdma.actors.ray_support.cluster import ray_lost_error, ray_session
-from rayrdma.actors.ray_support.nodes import explain_lost_nodes, first_nodes, this_node_id
-from rayrdma.clusters.needs import Needs
+from rayrdma.actors.coordinator_actor import CoordinatorActor
+from rayrdma.actors.footprint import require_ram
+from rayrdma.actors.observing import RoundRecord, observe
+from rayrdma.actors.reports import InstanceReport
+from rayrdma.actors.wiring import Transports, Wiring
 from rayrdma.laboratory.checks.observation import Observation
 from rayrdma.laboratory.faults.plan import After, ClockSkew, Fault, LostCompletion
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.errors import EnvironmentProblem, ProtocolError, RayrdmaError, UsageError
+from rayrdma.system.needs import Needs
+from rayrdma.system.ray_support.cluster import ray_lost_error, ray_session
+from rayrdma.system.ray_support.nodes import explain_lost_nodes, first_nodes, this_node_id
 
 Activity = Callable[[str, int, int], object]
 """A callback for what a run is doing, how many parts of that are done, and how many there are."""

@@ -21,26 +21,26 @@ from typing import Any
 import ray
 from ray.exceptions import GetTimeoutError, RayActorError, RayTaskError
 
-from rayrdma.actors.laboratory.footprint import RamWatch
-from rayrdma.actors.laboratory.injector import FaultInjector
-from rayrdma.actors.laboratory.node_monitor import NodeMonitor
-from rayrdma.actors.laboratory.observing import NOT_TRACED, RoundRecord
-from rayrdma.actors.laboratory.participant_actor import collect_garbage_rarely
-from rayrdma.actors.laboratory.participants import Participant, Participants, get_setup_results
-from rayrdma.actors.laboratory.round_monitor import (
+from rayrdma.actors.footprint import RamWatch
+from rayrdma.actors.injector import FaultInjector
+from rayrdma.actors.node_monitor import NodeMonitor
+from rayrdma.actors.observing import NOT_TRACED, RoundRecord
+from rayrdma.actors.participant_actor import collect_garbage_rarely
+from rayrdma.actors.participants import Participant, Participants, get_setup_results
+from rayrdma.actors.round_monitor import (
     REPORT_GRACE_S,
     REPORT_S_PER_PROCESS,
     STATUS_INTERVAL_S,
     RoundMonitor,
 )
-from rayrdma.actors.laboratory.tracing.event_log import keeps_log
-from rayrdma.actors.laboratory.wiring import ActorTrace, Transports, Wiring, has_common_start
-from rayrdma.actors.process.sweeper import claim
-from rayrdma.actors.ray_support.cluster import Reaper
+from rayrdma.actors.tracing.event_log import keeps_log
+from rayrdma.actors.wiring import ActorTrace, Transports, Wiring, has_common_start
 from rayrdma.laboratory.faults.network import Network
 from rayrdma.laboratory.faults.plan import After, Crash, Fault
 from rayrdma.model.shared_files import shared_file
 from rayrdma.model.shared_state import SharesState
+from rayrdma.system.process.sweeper import claim
+from rayrdma.system.ray_support.cluster import Reaper
 from rayrdma.transports import SHARED_MEMORY
 
 

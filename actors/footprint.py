@@ -15,14 +15,14 @@ import ray
 from ray.exceptions import RayError
 from ray.util.client import ray as client
 
-from rayrdma.actors.laboratory.memory_layout import MemoryLayout
-from rayrdma.actors.laboratory.participant_actor import Usage, measure_usage
-from rayrdma.actors.laboratory.participants import Participants
-from rayrdma.actors.ray_support.nodes import this_node_id
-from rayrdma.clusters.capacity import NotEnoughMemory, format_byte_count
+from rayrdma.actors.memory_layout import MemoryLayout
+from rayrdma.actors.participant_actor import Usage, measure_usage
+from rayrdma.actors.participants import Participants
 from rayrdma.laboratory.faults.plan import Crash
 from rayrdma.laboratory.inputs.event_limit import RUN_SHARE
 from rayrdma.laboratory.inputs.scenario import Scenario
+from rayrdma.system.capacity import NotEnoughMemory, format_byte_count
+from rayrdma.system.ray_support.nodes import this_node_id
 
 MIN_ESTIMATED_PROCESSES = 100
 """Fewer processes would not make a smaller run fit. Its transport refuses registers that are too large."""

@@ -16,10 +16,10 @@ import time
 from dataclasses import replace
 from pathlib import Path
 
-from rayrdma.actors.laboratory.host.process_group import ProcessGroup
-from rayrdma.actors.laboratory.memory_layout import MemoryLayout
-from rayrdma.actors.laboratory.reports import Progress
-from rayrdma.actors.laboratory.wiring import FIRST_INSTANCE, Peer, Wiring
+from rayrdma.actors.host.process_group import ProcessGroup
+from rayrdma.actors.memory_layout import MemoryLayout
+from rayrdma.actors.reports import Progress
+from rayrdma.actors.wiring import FIRST_INSTANCE, Peer, Wiring
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.protocol import Protocol

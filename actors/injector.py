@@ -6,9 +6,9 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from functools import partial
 
-from rayrdma.actors.laboratory.participants import Participant, Participants
-from rayrdma.actors.laboratory.reports import HostReport
-from rayrdma.actors.laboratory.timetable import TimedAction, Timetable
+from rayrdma.actors.participants import Participant, Participants
+from rayrdma.actors.reports import HostReport
+from rayrdma.actors.timetable import TimedAction, Timetable
 from rayrdma.laboratory.faults.plan import After, Byzantine, ClockSkew, Crash, Down, Fault, Partition, Restart
 
 
@@ -16,7 +16,7 @@ class FaultInjector:
     """Crashes the memories of a run at the planned times, and the processes that crash before the first round.
 
     A memory counts its own operations, and a host applies all other faults of its processes: see
-    `rayrdma.actors.laboratory.host.faults`. A fault has struck only once its actor has confirmed it and, as in the
+    `rayrdma.actors.host.faults`. A fault has struck only once its actor has confirmed it and, as in the
     simulator, only if the protocol had something left to do.
 
     Attributes:

@@ -18,18 +18,18 @@ from typing import TYPE_CHECKING, Any
 
 import ray
 
-from rayrdma.actors.laboratory.devices import shared_device, why_device_failed
-from rayrdma.actors.laboratory.memory_layout import MemoryLayout, without_value_files
-from rayrdma.actors.laboratory.open_files import reserve_files
-from rayrdma.actors.laboratory.participant_actor import ParticipantHost, collect_garbage_rarely
-from rayrdma.actors.laboratory.tracing.effects import EffectLog, NumberedProxy
-from rayrdma.actors.laboratory.transport_choice import SHM, VERBS
-from rayrdma.actors.laboratory.wiring import FIRST_INSTANCE, ActorTrace, Wiring
-from rayrdma.actors.process.live_process import CrashCountdown
-from rayrdma.actors.replicated.common import background_failures
+from rayrdma.actors.devices import shared_device, why_device_failed
+from rayrdma.actors.memory_layout import MemoryLayout, without_value_files
+from rayrdma.actors.open_files import reserve_files
+from rayrdma.actors.participant_actor import ParticipantHost, collect_garbage_rarely
+from rayrdma.actors.tracing.effects import EffectLog, NumberedProxy
+from rayrdma.actors.transport_choice import SHM, VERBS
+from rayrdma.actors.wiring import FIRST_INSTANCE, ActorTrace, Wiring
+from rayrdma.framework.common import background_failures
 from rayrdma.laboratory.faults.plan import After, Crash
 from rayrdma.model.operations import OPERATION_NAMES
 from rayrdma.model.regions import Region
+from rayrdma.system.process.live_process import CrashCountdown
 from rayrdma.transports.connection import PENDING, Connection
 from rayrdma.transports.multiplex import BatchService
 from rayrdma.transports.ray_channel import RayServer
@@ -39,7 +39,7 @@ from rayrdma.transports.tcp import TCP, TcpServer
 from rayrdma.transports.wire_format import FrameRequest
 
 if TYPE_CHECKING:
-    from rayrdma.actors.laboratory.verbs_connection import MonitoredConnection
+    from rayrdma.actors.verbs_connection import MonitoredConnection
     from rayrdma.transports.verbs.agent import VerbsMemory
     from rayrdma.transports.verbs.lines import Port
 
@@ -224,7 +224,7 @@ class MemoryHost(ParticipantHost):
 
     def _relay(self, number: int, process: int, regions: list[Region]) -> MemoryService:
         """Return a service that forwards operations to an RDMA memory on behalf of a process without an RDMA device."""
-        from rayrdma.actors.laboratory.verbs_connection import MonitoredConnection
+        from rayrdma.actors.verbs_connection import MonitoredConnection
         from rayrdma.transports.verbs.lines import Port
 
         port = Port(shared_device())
@@ -250,7 +250,7 @@ class MemoryHost(ParticipantHost):
 
 
 def _explain_device_errors() -> AbstractContextManager[None]:
-    from rayrdma.actors.laboratory.verbs_connection import explain_device_errors
+    from rayrdma.actors.verbs_connection import explain_device_errors
 
     return explain_device_errors()
 

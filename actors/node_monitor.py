@@ -12,7 +12,7 @@ from collections.abc import Collection
 import ray
 from ray.util.client import ray as client
 
-from rayrdma.actors.ray_support.nodes import is_node_reachable, this_node_id
+from rayrdma.system.ray_support.nodes import is_node_reachable, this_node_id
 
 PROBE_INTERVAL_S = 0.2
 PROBE_TIMEOUT_S = 0.3

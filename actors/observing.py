@@ -8,18 +8,18 @@ from functools import partial
 from operator import attrgetter, itemgetter
 from typing import Any
 
-from rayrdma.actors.laboratory.by_value import load_result
-from rayrdma.actors.laboratory.ledger import count_costs
-from rayrdma.actors.laboratory.reports import ByValue, InstanceReport
-from rayrdma.actors.laboratory.tracing.effects import order_effects
-from rayrdma.actors.laboratory.tracing.merge import merge_trace
-from rayrdma.actors.laboratory.tracing.notebook import merge_samples
-from rayrdma.actors.process.live_process import SECONDS_PER_MS
+from rayrdma.actors.by_value import load_result
+from rayrdma.actors.ledger import count_costs
+from rayrdma.actors.reports import ByValue, InstanceReport
+from rayrdma.actors.tracing.effects import order_effects
+from rayrdma.actors.tracing.merge import merge_trace
+from rayrdma.actors.tracing.notebook import merge_samples
 from rayrdma.laboratory.checks.ending import is_over
 from rayrdma.laboratory.checks.observation import Holdup, Observation
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.laboratory.samples import SampleBook
 from rayrdma.model.trace import Crashed, Decided, Event, Noted, TookEffect
+from rayrdma.system.process.live_process import SECONDS_PER_MS
 
 NOT_TRACED = "a run on Ray needs --trace for this"
 STILL_RUNNING = "the round on Ray was ended while processes were still waiting; use --engine sim"

@@ -12,11 +12,11 @@ from typing import Any, NamedTuple
 
 import ray
 
-from rayrdma.actors.laboratory.clocks import ClockReading, read_clocks
-from rayrdma.actors.laboratory.devices import has_card, why_no_device
-from rayrdma.actors.laboratory.route_probe import RouteProbe, Site
-from rayrdma.actors.process.omega import pid_namespace
-from rayrdma.clusters.capacity import bytes_available, bytes_below_ulimit, private_bytes
+from rayrdma.actors.clocks import ClockReading, read_clocks
+from rayrdma.actors.devices import has_card, why_no_device
+from rayrdma.actors.route_probe import RouteProbe, Site
+from rayrdma.system.capacity import bytes_available, bytes_below_ulimit, private_bytes
+from rayrdma.system.process.omega import pid_namespace
 
 OBJECTS_PER_PARTY = 10
 USABLE_SHARE = 0.95

@@ -19,19 +19,19 @@ import ray
 from ray.exceptions import GetTimeoutError, RayActorError, RayTaskError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from rayrdma.actors.laboratory.clocks import ClockOffset, ClockReading, clock_error_ms, measure_offset
-from rayrdma.actors.laboratory.devices import DEVICE_REMEDY
-from rayrdma.actors.laboratory.memory import ALL_INSTANCES, MemoryActor
-from rayrdma.actors.laboratory.participant_actor import host_identity
-from rayrdma.actors.laboratory.process import ProcessActor
-from rayrdma.actors.laboratory.route_probe import Site
-from rayrdma.actors.laboratory.transport_choice import SHM, VERBS
-from rayrdma.actors.laboratory.transport_plan import TransportPlan
-from rayrdma.actors.laboratory.wiring import MemoryAddress, Transports, Wiring
-from rayrdma.actors.process.omega import pid_namespace
+from rayrdma.actors.clocks import ClockOffset, ClockReading, clock_error_ms, measure_offset
+from rayrdma.actors.devices import DEVICE_REMEDY
+from rayrdma.actors.memory import ALL_INSTANCES, MemoryActor
+from rayrdma.actors.participant_actor import host_identity
+from rayrdma.actors.process import ProcessActor
+from rayrdma.actors.route_probe import Site
+from rayrdma.actors.transport_choice import SHM, VERBS
+from rayrdma.actors.transport_plan import TransportPlan
+from rayrdma.actors.wiring import MemoryAddress, Transports, Wiring
 from rayrdma.clusters.placement import Group
 from rayrdma.laboratory.faults.listing import list_parties
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.system.process.omega import pid_namespace
 from rayrdma.transports.shm import Arena
 
 ACTOR_SETUP_TIMEOUT_S = 120.0

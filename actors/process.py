@@ -10,12 +10,12 @@ from typing import Any
 
 import ray
 
-from rayrdma.actors.laboratory.host.process_group import PreparedRound, ProcessGroup
-from rayrdma.actors.laboratory.host.scheduler import POLL_INTERVAL_S
-from rayrdma.actors.laboratory.open_files import reserve_files
-from rayrdma.actors.laboratory.participant_actor import ParticipantHost, collect_garbage_rarely
-from rayrdma.actors.laboratory.transport_choice import SHM, VERBS
-from rayrdma.actors.laboratory.wiring import BEATS, MemoryAddress, Peer, Wiring
+from rayrdma.actors.host.process_group import PreparedRound, ProcessGroup
+from rayrdma.actors.host.scheduler import POLL_INTERVAL_S
+from rayrdma.actors.open_files import reserve_files
+from rayrdma.actors.participant_actor import ParticipantHost, collect_garbage_rarely
+from rayrdma.actors.transport_choice import SHM, VERBS
+from rayrdma.actors.wiring import BEATS, MemoryAddress, Peer, Wiring
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.transports.links import LINK_TIMEOUT_S, Inbox, Outbox, link_timeout_error
 from rayrdma.transports.multiplex import SharedLink

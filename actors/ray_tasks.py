@@ -28,10 +28,10 @@ import ray
 from ray.exceptions import NodeDiedError, OutOfMemoryError, RayError, RayTaskError
 from ray.experimental.internal_kv import _internal_kv_del, _internal_kv_get, _internal_kv_put
 
-from rayrdma.actors.laboratory.by_value import dump_result
-from rayrdma.actors.ray_support.cluster import ray_lost_error
+from rayrdma.actors.by_value import dump_result
 from rayrdma.clusters.isolation import WorkerCrashed
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
+from rayrdma.system.ray_support.cluster import ray_lost_error
 
 MAX_RUNS = 3
 """How often a call may start. A lost node counts too, because the call may be what kills its nodes."""

@@ -8,11 +8,11 @@ from concurrent.futures import Future
 from functools import partial
 from typing import Any
 
-from rayrdma.actors.laboratory.by_value import dump, load, load_result
-from rayrdma.actors.laboratory.ray_tasks import RetryingTasks
-from rayrdma.actors.ray_support.cluster import ray_session
+from rayrdma.actors.by_value import dump, load, load_result
+from rayrdma.actors.ray_tasks import RetryingTasks
 from rayrdma.clusters.isolation import call_isolated
 from rayrdma.model.protocol import Protocol
+from rayrdma.system.ray_support.cluster import ray_session
 
 MIN_QUEUED_TASKS = 8
 """How many points a sweep queues on a small cluster, or on one that has no worker node yet."""

@@ -7,8 +7,8 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from rayrdma.actors.laboratory.by_value import dump_result, load_result
-from rayrdma.actors.laboratory.ledger import Spending
+from rayrdma.actors.by_value import dump_result, load_result
+from rayrdma.actors.ledger import Spending
 from rayrdma.laboratory.checks.observation import Holdup
 from rayrdma.laboratory.faults.plan import Fault
 from rayrdma.laboratory.samples import SampleBook

@@ -12,8 +12,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from rayrdma.actors.laboratory.host.probe import RestProbe
-from rayrdma.actors.laboratory.reports import HostStatus
+from rayrdma.actors.host.probe import RestProbe
+from rayrdma.actors.reports import HostStatus
 
 PROBES = 2
 

@@ -21,18 +21,18 @@ from typing import Any
 import ray
 from ray.exceptions import RayActorError
 
-from rayrdma.actors.laboratory.participants import Participant, Participants
-from rayrdma.actors.laboratory.reports import HostReport, HostStatus, InstanceReport, Known, Progress, fingerprint
-from rayrdma.actors.laboratory.rest import LingerDetector, RestDetector, Wave
-from rayrdma.actors.laboratory.stalls import StallDetector
-from rayrdma.actors.laboratory.timetable import Timetable
-from rayrdma.actors.process.live_process import SECONDS_PER_MS
-from rayrdma.actors.process.omega import HANG_TIMEOUT_S
+from rayrdma.actors.participants import Participant, Participants
+from rayrdma.actors.reports import HostReport, HostStatus, InstanceReport, Known, Progress, fingerprint
+from rayrdma.actors.rest import LingerDetector, RestDetector, Wave
+from rayrdma.actors.stalls import StallDetector
+from rayrdma.actors.timetable import Timetable
 from rayrdma.laboratory.checks.ending import is_over, may_linger
 from rayrdma.laboratory.checks.observation import Holdup
 from rayrdma.laboratory.faults.network import Network
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.errors import NotGivingWay
+from rayrdma.system.process.live_process import SECONDS_PER_MS
+from rayrdma.system.process.omega import HANG_TIMEOUT_S
 
 REPORT_GRACE_S = 5.0
 """The extra time, after a round's timeout, that the coordinator waits for an actor's report."""

@@ -15,8 +15,8 @@ from typing import Any, NamedTuple, NoReturn
 
 import ray
 
-from rayrdma.actors.replicated.hosting.verbs_host import CONNECTION_TEST_TIMEOUT_S
-from rayrdma.actors.replicated.node.port_check import PORT_CONNECT_TIMEOUT_S, probe_address
+from rayrdma.framework.hosting.verbs_host import CONNECTION_TEST_TIMEOUT_S
+from rayrdma.framework.node.port_check import PORT_CONNECT_TIMEOUT_S, probe_address
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.transports.endpoints import endpoint_of, family
 from rayrdma.transports.sockets import new_key

@@ -18,15 +18,15 @@ import ray
 from ray.exceptions import GetTimeoutError, ObjectLostError, RayActorError, RayError, RayTaskError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from rayrdma.actors.laboratory.node_monitor import NodeMonitor
-from rayrdma.actors.ray_support.cluster import ray_lost_error, ray_session
-from rayrdma.actors.ray_support.nodes import addresses
-from rayrdma.clusters.capacity import require_bytes
+from rayrdma.actors.node_monitor import NodeMonitor
 from rayrdma.laboratory.simulator.batch.footprint import node_peak_bytes, peak_bytes, stored_bytes
 from rayrdma.laboratory.simulator.batch.population import Population, Votes
 from rayrdma.laboratory.simulator.batch.rounds import Shards, ShardsLost
 from rayrdma.laboratory.simulator.batch.shard import Setting, Shard, Summary
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.system.capacity import require_bytes
+from rayrdma.system.ray_support.cluster import ray_lost_error, ray_session
+from rayrdma.system.ray_support.nodes import addresses
 
 SHARD_START_TIMEOUT_S = 120.0
 NODE_CHECK_INTERVAL_S = 1.0

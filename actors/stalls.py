@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from rayrdma.actors.laboratory.rest import Wave
+from rayrdma.actors.rest import Wave
 
 STALL_S = 5.0
 """A link that has delivered nothing for so long, while both of its actors ran, has stalled."""

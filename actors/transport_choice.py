@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
-from rayrdma.actors.laboratory.route_probe import Route, Site
+from rayrdma.actors.route_probe import Route, Site
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.transports.links import CARRIER
 from rayrdma.transports.ray_channel import CHANNEL

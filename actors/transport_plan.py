@@ -6,9 +6,9 @@ from collections.abc import Callable, Sequence
 from itertools import permutations
 from typing import Any
 
-from rayrdma.actors.laboratory.memory_layout import MemoryLayout
-from rayrdma.actors.laboratory.route_probe import Site, calling, survey
-from rayrdma.actors.laboratory.transport_choice import AUTO, VERBS, Choice, TransportChooser, describe_fallbacks
+from rayrdma.actors.memory_layout import MemoryLayout
+from rayrdma.actors.route_probe import Site, calling, survey
+from rayrdma.actors.transport_choice import AUTO, VERBS, Choice, TransportChooser, describe_fallbacks
 from rayrdma.laboratory.checks.registry import demands_trace
 from rayrdma.laboratory.faults.plan import After, Crash
 from rayrdma.laboratory.inputs.scenario import Scenario

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from rayrdma.actors.laboratory.devices import DEVICE_REMEDY
+from rayrdma.actors.devices import DEVICE_REMEDY
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.transports.connection import PENDING, Pending
 from rayrdma.transports.verbs.connection import VerbsConnection

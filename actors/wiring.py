@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from rayrdma.actors.laboratory.by_value import dump, load
+from rayrdma.actors.by_value import dump, load
 from rayrdma.laboratory.checks.registry import demands_trace
 from rayrdma.laboratory.faults.plan import Down
 from rayrdma.laboratory.inputs.scenario import Scenario

@@ -18,9 +18,9 @@ import ray
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 import rayrdma
-from rayrdma.actors.ray_support.cluster import ray_session
-from rayrdma.clusters.capacity import bytes_available
 from rayrdma.laboratory.bench.calls import DURABLE_DIRECTORY
+from rayrdma.system.capacity import bytes_available
+from rayrdma.system.ray_support.cluster import ray_session
 from tests.machines.hosts import NOTICING, act, machines, run, tell
 
 MB = 10**6

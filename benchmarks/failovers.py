@@ -31,7 +31,7 @@ from benchmarks.state_classes import Jobs
 from benchmarks.states import fill
 from rayrdma.actors.bench.call_benchmark import Contender, PlainCounter
 from rayrdma.laboratory.bench.calls import DURABLE_DIRECTORY, measure_kill
-from tests.actors.leftovers import wait_for
+from tests.leftovers import wait_for
 
 KILLS = 3
 WRITES = 2_500

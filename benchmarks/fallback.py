@@ -11,9 +11,9 @@ import statistics
 import time
 
 from rayrdma import Experiment, RunConfig, ScalingConfig
-from rayrdma.actors.laboratory.coordinator import Coordinator
-from rayrdma.actors.ray_support.cluster import ray_session
+from rayrdma.actors.coordinator import Coordinator
 from rayrdma.laboratory.results.result import summarize_round
+from rayrdma.system.ray_support.cluster import ray_session
 
 SECONDS = 10
 MIN_ROUNDS = 5

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import ray
 
-from tests.actors.leftovers import wait_for
+from tests.leftovers import wait_for
 from tests.machines.hosts import machines
 from tests.ray_home import use_ray_home
 

@@ -15,7 +15,7 @@ import ray
 import rayrdma
 from benchmarks.harness import stock_nodes
 from benchmarks.tables import table
-from tests.actors.leftovers import wait_for
+from tests.leftovers import wait_for
 from tests.machines.callers import Texts, on
 from tests.machines.hosts import run, tell
 

@@ -9,8 +9,8 @@ import time
 from pathlib import Path
 
 from rayrdma import CrashSet, Experiment, RunConfig, ScalingConfig, make_topology
-from rayrdma.actors.laboratory.coordinator import Coordinator
-from rayrdma.actors.ray_support.cluster import ray_session
+from rayrdma.actors.coordinator import Coordinator
+from rayrdma.system.ray_support.cluster import ray_session
 
 ROUNDS = 5
 

@@ -26,10 +26,10 @@ import rayrdma
 from benchmarks.harness import running_replicas, seconds_of, stock_ray
 from benchmarks.state_classes import Jobs
 from benchmarks.tables import label, quartiles, table
-from rayrdma.actors.replicated.caller.refs.actor_ref import find_running_actor
-from tests.actors.bank import Account
-from tests.actors.leftovers import wait_for
-from tests.actors.replicated.persistence.test_storing import lose
+from rayrdma.framework.caller.refs.actor_ref import find_running_actor
+from tests.framework.bank import Account
+from tests.framework.persistence.test_storing import lose
+from tests.leftovers import wait_for
 
 POOLED_ACTORS, PLAIN_ACTORS, CALLS = 3_000, 4, 2_000
 MOVING_BYTES = 5 << 20

@@ -14,10 +14,10 @@ import ray
 import rayrdma
 from benchmarks import tables
 from benchmarks.harness import seconds_of
-from rayrdma.actors.ray_support.cluster import ray_session
 from rayrdma.laboratory.bench.calls import DURABLE_DIRECTORY
-from tests.actors.leftovers import wait_for
-from tests.actors.object_kills import settled
+from rayrdma.system.ray_support.cluster import ray_session
+from tests.kills.object_kills import settled
+from tests.leftovers import wait_for
 
 UPGRADES = 5
 CALL_INTERVAL_S = 0.005

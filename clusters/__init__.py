@@ -1,1 +1,1 @@
-"""Shared-memory graphs and their fault tolerance, actor placement, and the resource limits of a host."""
+"""Shared-memory graphs and their fault tolerance, and the placement of a run's actors."""

@@ -12,10 +12,10 @@ from typing import Any
 
 import msgspec
 
-from rayrdma.clusters.capacity import BYTES_PER_NODE, require_own_bytes
 from rayrdma.clusters.parsed_graph import ParsedGraph
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import MALFORMED_DATA_ERRORS
+from rayrdma.system.capacity import BYTES_PER_NODE, require_own_bytes
 from rayrdma.text_files import read_bytes, read_text
 
 from .dot import read_dot

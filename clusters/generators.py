@@ -14,8 +14,8 @@ from itertools import pairwise
 import numpy as np
 import numpy.typing as npt
 
-from rayrdma.clusters.capacity import require_own_bytes
 from rayrdma.model.errors import UsageError
+from rayrdma.system.capacity import require_own_bytes
 
 from .regular import random_regular_edges
 

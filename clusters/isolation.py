@@ -19,10 +19,10 @@ from contextlib import contextmanager, suppress
 from multiprocessing.connection import Connection, Pipe
 from typing import Any, TypeVar, cast
 
-from rayrdma.clusters.capacity import private_bytes
 from rayrdma.interrupts import InterruptSafe
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.process_state import per_process
+from rayrdma.system.capacity import private_bytes
 
 T = TypeVar("T")
 

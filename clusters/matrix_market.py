@@ -12,8 +12,8 @@ import numpy as np
 import numpy.typing as npt
 
 from rayrdma.model.errors import UsageError
+from rayrdma.system.capacity import BYTES_PER_NODE, require_own_bytes
 
-from .capacity import BYTES_PER_NODE, require_own_bytes
 from .isolation import WorkerCrashed, call_isolated
 from .parsed_graph import ParsedGraph
 

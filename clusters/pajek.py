@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from rayrdma.clusters.capacity import BYTES_PER_NODE, require_own_bytes
 from rayrdma.clusters.parsed_graph import ParsedGraph
 from rayrdma.model.errors import UsageError
+from rayrdma.system.capacity import BYTES_PER_NODE, require_own_bytes
 
 from .weights import FINITE_NUMBER, is_zero
 

@@ -19,11 +19,11 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from rayrdma.clusters.capacity import require_own_bytes
 from rayrdma.clusters.parsed_graph import ParsedGraph
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import UsageError
 from rayrdma.model.graph import Graph
+from rayrdma.system.capacity import require_own_bytes
 
 from . import generators
 from .files import parsed_from_networkx, read_graph

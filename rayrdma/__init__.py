@@ -7,16 +7,18 @@ import sys
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from .legacy import LegacyFinder, accepts_old_names
+from rayrdma.framework.earlier.names import LegacyFinder, accepts_old_names
 
 if TYPE_CHECKING:
-    from rayrdma.actors.replicated.api.config import init
-    from rayrdma.actors.replicated.api.context import now, random
-    from rayrdma.actors.replicated.api.decorator import by_state, read, replicated
-    from rayrdma.actors.replicated.api.divergence import accept_state
-    from rayrdma.actors.replicated.api.errors import CallCancelled, HeadLost, StateDiverged, StateNotCopyable
-    from rayrdma.actors.replicated.api.handle import Handle, get_actor
-    from rayrdma.actors.replicated.api.inspection import (
+    from rayrdma.clusters.fault_tolerance import FaultTolerance, fault_tolerance
+    from rayrdma.clusters.topology import Topology, make_topology
+    from rayrdma.framework.api.config import init
+    from rayrdma.framework.api.context import now, random
+    from rayrdma.framework.api.decorator import by_state, read, replicated
+    from rayrdma.framework.api.divergence import accept_state
+    from rayrdma.framework.api.errors import CallCancelled, HeadLost, StateDiverged, StateNotCopyable
+    from rayrdma.framework.api.handle import Handle, get_actor
+    from rayrdma.framework.api.inspection import (
         CallFrame,
         CallInfo,
         StateView,
@@ -29,21 +31,19 @@ if TYPE_CHECKING:
         show_state,
         stop_actor,
     )
-    from rayrdma.actors.replicated.api.joined import Joined
-    from rayrdma.actors.replicated.api.local import local
-    from rayrdma.actors.replicated.api.messages import cancel, send
-    from rayrdma.actors.replicated.api.replicated_class import ReplicatedClass
-    from rayrdma.actors.replicated.api.status_types import MailStatus, PoolStatus, ReplicaStatus, Status, TaskStatus
-    from rayrdma.actors.replicated.api.steps import Step, step
-    from rayrdma.actors.replicated.api.transactions import transaction
-    from rayrdma.actors.replicated.primitives.barriers import Barrier
-    from rayrdma.actors.replicated.primitives.collections import Agreement, Counter, Dict
-    from rayrdma.actors.replicated.primitives.dead_letters import DeadLetter
-    from rayrdma.actors.replicated.primitives.group import Group, Membership
-    from rayrdma.actors.replicated.primitives.locks import Election, Lock, Semaphore
-    from rayrdma.actors.replicated.primitives.queues import Queue
-    from rayrdma.clusters.fault_tolerance import FaultTolerance, fault_tolerance
-    from rayrdma.clusters.topology import Topology, make_topology
+    from rayrdma.framework.api.joined import Joined
+    from rayrdma.framework.api.local import local
+    from rayrdma.framework.api.messages import cancel, send
+    from rayrdma.framework.api.replicated_class import ReplicatedClass
+    from rayrdma.framework.api.status_types import MailStatus, PoolStatus, ReplicaStatus, Status, TaskStatus
+    from rayrdma.framework.api.steps import Step, step
+    from rayrdma.framework.api.transactions import transaction
+    from rayrdma.framework.primitives.barriers import Barrier
+    from rayrdma.framework.primitives.collections import Agreement, Counter, Dict
+    from rayrdma.framework.primitives.dead_letters import DeadLetter
+    from rayrdma.framework.primitives.group import Group, Membership
+    from rayrdma.framework.primitives.locks import Election, Lock, Semaphore
+    from rayrdma.framework.primitives.queues import Queue
     from rayrdma.laboratory.checks.observation import Check, Observation, Violation
     from rayrdma.laboratory.checks.problems import atomic_commit, k_set_agreement, reliable_broadcast
     from rayrdma.laboratory.checks.sometimes import sometimes
@@ -82,28 +82,28 @@ if TYPE_CHECKING:
     from rayrdma.model.signatures import Signed
 
 _MODULES = {
-    "actors.replicated.api.errors": "CallCancelled HeadLost StateDiverged StateNotCopyable",
-    "actors.replicated.api.inspection": (
+    "framework.api.errors": "CallCancelled HeadLost StateDiverged StateNotCopyable",
+    "framework.api.inspection": (
         "CallFrame CallInfo StateView UnknownCall "
         "call_result cancel_call describe_call forget_calls list_calls show_state stop_actor"
     ),
-    "actors.replicated.api.divergence": "accept_state",
-    "actors.replicated.primitives.group": "Group Membership",
-    "actors.replicated.api.joined": "Joined",
-    "actors.replicated.primitives.barriers": "Barrier",
-    "actors.replicated.primitives.locks": "Election Lock Semaphore",
-    "actors.replicated.primitives.collections": "Agreement Counter Dict",
-    "actors.replicated.primitives.dead_letters": "DeadLetter",
-    "actors.replicated.primitives.queues": "Queue",
-    "actors.replicated.api.decorator": "by_state read replicated",
-    "actors.replicated.api.handle": "Handle get_actor",
-    "actors.replicated.api.replicated_class": "ReplicatedClass",
-    "actors.replicated.api.status_types": "MailStatus PoolStatus ReplicaStatus Status TaskStatus",
-    "actors.replicated.api.transactions": "transaction",
-    "actors.replicated.api.local": "local",
-    "actors.replicated.api.messages": "cancel send",
-    "actors.replicated.api.steps": "Step step",
-    "actors.replicated.api.config": "init",
+    "framework.api.divergence": "accept_state",
+    "framework.primitives.group": "Group Membership",
+    "framework.api.joined": "Joined",
+    "framework.primitives.barriers": "Barrier",
+    "framework.primitives.locks": "Election Lock Semaphore",
+    "framework.primitives.collections": "Agreement Counter Dict",
+    "framework.primitives.dead_letters": "DeadLetter",
+    "framework.primitives.queues": "Queue",
+    "framework.api.decorator": "by_state read replicated",
+    "framework.api.handle": "Handle get_actor",
+    "framework.api.replicated_class": "ReplicatedClass",
+    "framework.api.status_types": "MailStatus PoolStatus ReplicaStatus Status TaskStatus",
+    "framework.api.transactions": "transaction",
+    "framework.api.local": "local",
+    "framework.api.messages": "cancel send",
+    "framework.api.steps": "Step step",
+    "framework.api.config": "init",
     "laboratory.checks.observation": "Check Observation Violation",
     "laboratory.checks.problems": "atomic_commit k_set_agreement reliable_broadcast",
     "laboratory.checks.sometimes": "sometimes",
@@ -131,7 +131,7 @@ _MODULES = {
     "model.quorums": "majority",
     "model.regions": "Record Region Value",
     "model.signatures": "Signed",
-    "actors.replicated.api.context": "now random",
+    "framework.api.context": "now random",
     "laboratory.results.result": "CheckResult Result Round",
 }
 _MODULE = {name: module for module, names in _MODULES.items() for name in names.split()}

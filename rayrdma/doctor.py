@@ -20,8 +20,8 @@ from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.transports.shared_space import space_in
 
 if TYPE_CHECKING:
-    from rayrdma.actors.laboratory.cluster_survey import PairChoice
-    from rayrdma.actors.laboratory.transport_choice import Rejection
+    from rayrdma.actors.cluster_survey import PairChoice
+    from rayrdma.actors.transport_choice import Rejection
 
 _TRIAL_REGISTRATION_BYTES = 1 << 20
 """The size of a trial RDMA memory registration, in bytes.
@@ -55,7 +55,7 @@ def _python() -> Finding:
 
 
 def _private_ray() -> list[Finding]:
-    from rayrdma.actors.laboratory.cluster_survey import survey_this_host  # imported late: imports Ray
+    from rayrdma.actors.cluster_survey import survey_this_host  # imported late: imports Ray
 
     return [
         Finding("ray", True, "neither --address nor RAY_ADDRESS is set: a run starts its own Ray"),
@@ -64,7 +64,7 @@ def _private_ray() -> list[Finding]:
 
 
 def _cluster(address: str) -> list[Finding]:
-    from rayrdma.actors.laboratory.cluster_survey import survey_cluster
+    from rayrdma.actors.cluster_survey import survey_cluster
 
     try:
         nodes, pairs = survey_cluster(address)

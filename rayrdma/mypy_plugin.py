@@ -32,7 +32,7 @@ from mypy.types import (
 )
 from mypy.typevars import fill_typevars_with_any
 
-API = "rayrdma.actors.replicated.api"
+API = "rayrdma.framework.api"
 DECORATOR = f"{API}.decorator.replicated"
 REPLICATED_CLASS = f"{API}.replicated_class.ReplicatedClass"
 HANDLE = f"{API}.handle.Handle"

@@ -9,8 +9,8 @@ from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, cast, overload
 
 if TYPE_CHECKING:
-    from rayrdma.actors.replicated.api.handle import Handle
-    from rayrdma.actors.replicated.api.replicated_class import ReplicatedClass
+    from rayrdma.framework.api.handle import Handle
+    from rayrdma.framework.api.replicated_class import ReplicatedClass
 
 __all__ = ["blocking", "direct"]
 

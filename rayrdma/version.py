@@ -6,9 +6,9 @@ FORMAT = 8
 
 Releases with the same `FORMAT` can host and call one actor together, so its processes can be upgraded one at a time
 while it runs. Increase it with any change to what processes send each other, what they keep in shared memory, or how a
-log or a primitive executes a command. Stored commands carry it: see `rayrdma.replication.consensus.formats`.
+log or a primitive executes a command. Stored commands carry it: see `rayrdma.framework.earlier.formats`.
 """
-CONTENT = "47b19eb9d3ce76c3"
+CONTENT = "fa63c97b986202e3"
 """A digest of everything that `FORMAT` covers. `tests/released/test_format.py` uses it to detect a change."""
 DIGEST_FORMAT = 4
 """The version of the digests in stored outcomes. Increase it only if an equal state gets another digest.

@@ -73,4 +73,4 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
 @pytest.fixture
 def without_frames(monkeypatch):
     """Behave as on a Python whose frames cannot be copied, so that only ordinary bases are taken (rule F5)."""
-    monkeypatch.setattr("rayrdma.replication.coroutines.frames.layout.is_supported", lambda: False)
+    monkeypatch.setattr("rayrdma.framework.core.coroutines.frames.layout.is_supported", lambda: False)

@@ -1,8 +1,8 @@
 """Makes a caller reach an actor through tunnels, as it would behind a firewall."""
 
-from rayrdma.actors.replicated.caller.remote import sender
-from rayrdma.actors.replicated.caller.sessions.placement_dialers import TunnelDialer
-from rayrdma.actors.replicated.caller.sessions.session_pool import SessionPool
+from rayrdma.framework.caller.remote import sender
+from rayrdma.framework.caller.sessions.placement_dialers import TunnelDialer
+from rayrdma.framework.caller.sessions.session_pool import SessionPool
 
 
 def put_behind_firewall(*handles):

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from rayrdma.laboratory.bench.ports import free_port
-from tests.actors.leftovers import wait_for
+from tests.leftovers import wait_for
 
 RAY = str(Path(sys.executable).parent / "ray")
 START_TIMEOUT_S = 240

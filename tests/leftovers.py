@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Any
 
-from rayrdma.linux_constants import CLOCK_BOOTTIME
+from rayrdma.system.linux_constants import CLOCK_BOOTTIME
 
 MARK = "RAYRDMA_TEST"
 """An environment variable; what a marked process starts inherits it. It also stands in the name of the folder that

@@ -12,9 +12,9 @@ from urllib.request import ProxyHandler, Request, build_opener
 
 import yaml
 
-from tests.actors.leftovers import wait_for, wait_until_gone
+from tests.leftovers import wait_for, wait_until_gone
 
-MANIFESTS = Path(__file__).parents[2] / "clusters" / "manifests"
+MANIFESTS = Path(__file__).parents[1] / "clusters" / "manifests"
 METRIC = r"ray_rayrdma_\w+"
 LABELS = r"(?:by|on) \(([^)]*)\)|(\w+)=~?\"|\{\{ ?(?:\$labels\.)?(\w+) ?\}\}|, (\w+)\)$"
 """Where labels stand: in an aggregation or a join, in a selector, in a legend or summary, and in ``label_values``."""

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.actors.heads import authenticate
-from tests.actors.leftovers import MARK, actors, describe_ray, processes, shared_files, wait_until_gone
+from tests.heads import authenticate
+from tests.leftovers import MARK, actors, describe_ray, processes, shared_files, wait_until_gone
 
 os.environ.update(RAY_worker_niceness="0")  # else workers stand still while other tests work, and pass for dead
 
@@ -54,7 +54,7 @@ def no_simulation_in_live_tests(request: pytest.FixtureRequest) -> None:
 def stock_settings(request: pytest.FixtureRequest) -> None:
     """Leave Ray's settings at their defaults in a test that is marked ``stock``."""
     if request.node.get_closest_marker("stock"):
-        assert "shared_ray" not in request.fixturenames, "the shared Ray has a fork server; use tests.actors.heads"
+        assert "shared_ray" not in request.fixturenames, "the shared Ray has a fork server; use tests.heads"
         request.getfixturevalue("monkeypatch").delenv("RAY_worker_niceness")
 
 
@@ -70,7 +70,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
 @pytest.fixture(scope="session")
 def shared_ray() -> Iterator[str]:
     """A Ray of our own for many tests; the mark of its processes."""
-    from rayrdma.actors.ray_support.cluster import ray_session  # Ray is loaded only for the tests that need it
+    from rayrdma.system.ray_support.cluster import ray_session  # Ray is loaded only for the tests that need it
 
     mark = secrets.token_hex(4)
     files = shared_files(mark)

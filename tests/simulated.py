@@ -4,7 +4,7 @@ import pickle
 
 import pytest
 
-from tests.actors.leftovers import wait_until_gone
+from tests.leftovers import wait_until_gone
 
 
 @pytest.fixture

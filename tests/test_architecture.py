@@ -1,4 +1,4 @@
-"""docs/maintainers/architecture.md names only paths that exist, and its map lists every package."""
+"""docs/maintainers/architecture.md names only paths that exist."""
 
 import re
 from pathlib import Path
@@ -6,7 +6,7 @@ from pathlib import Path
 ROOT = Path(__file__).parents[1]
 PAGE = (ROOT / "docs/maintainers/architecture.md").read_text(encoding="utf-8")
 NAMED = set(re.findall(r"`([\w/]+(?:/|\.py|\.txt))`", PAGE))
-BASES = "", "actors/replicated", "rayrdma/replication", "rayrdma", "rayrdma/laboratory"
+BASES = "", "rayrdma/framework", "rayrdma/framework/core", "rayrdma", "rayrdma/laboratory"
 """The directories that a path on the page may be relative to."""
 
 
@@ -18,7 +18,6 @@ def test_every_named_path_exists() -> None:
     assert {path for path in NAMED if resolve(path) is None} == set()
 
 
-def test_the_map_lists_every_package() -> None:
-    parents = "rayrdma", "rayrdma/laboratory", "rayrdma/replication", "actors", "actors/replicated"
-    packages = {file.parent for parent in parents for file in (ROOT / parent).glob("*/__init__.py")}
-    assert {package for package in packages if not package.is_symlink()} - {*map(resolve, NAMED)} == set()
+def test_every_package_says_what_it_is_for() -> None:
+    files = (file for folder in ("rayrdma", "actors", "clusters") for file in (ROOT / folder).rglob("__init__.py"))
+    assert [file for file in files if not file.read_text(encoding="utf-8").startswith('"""')] == []

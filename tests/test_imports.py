@@ -16,32 +16,42 @@ import pytest
 import rayrdma
 
 ROOT = Path(__file__).parents[1]
-REPLICATION = (
-    *("blobs", "coroutines/event_loop", "serde", "coroutines/frames", "carry_over", "consensus", "state_machine"),
-    *("coroutines", "inspection", "pools", "client", "read_only", "executor", "lifecycle"),
+CORE = (
+    *("core/coroutines/event_loop", "core/serde", "core/coroutines/frames", "core/carry_over", "core/consensus"),
+    *("core/state_machine", "core/coroutines", "core/inspection", "core/pools", "core/client", "core/read_only"),
+    *("core/executor", "core/lifecycle"),
 )
 FRAMEWORK = (
+    *("earlier", *CORE, "storage", "earlier/snapshot_folder"),
     *("common", "determinism", "outside", "steps", "node", "code", "watch", "construction", "spec", "persistence"),
     *("caller/sessions", "caller/refs", "caller/remote", "caller", "replica", "hosting", "services", "directory"),
-    *("api", "primitives"),
+    *("api", "primitives", "ui"),
 )
+PARTS_OF_CORE = {
+    "framework/earlier/old_pickles": "framework/core/serde",
+    "framework/earlier/old_rollbacks": "framework/core/state_machine",
+    "framework/earlier/old_moves": "framework/core/executor",
+}
+"""The readers of old data that extend a package of the core, and so share its layer."""
 LAYERS: tuple[tuple[str, ...], ...] = (
-    ("model", "version", "interrupts", "lazy_annotations", "linux_constants", "process_state", "steady_clock"),
-    ("events", "installed", "legacy", "terminal", "text_files"),
-    *((f"replication/{package}",) for package in REPLICATION),
+    ("model", "version", "interrupts", "lazy_annotations", "process_state"),
+    ("events", "installed", "terminal", "text_files"),
     ("protocols",),
-    ("transports", "storage", "clusters"),
-    ("actors/process", "actors/ray_support"),
-    *((f"actors/replicated/{package}",) for package in FRAMEWORK),
-    ("testing", "integrations", "ui"),
+    ("system",),
+    ("transports/blobs",),
+    ("transports",),
+    ("system/process", "system/ray_support"),
+    *((f"framework/{package}",) for package in FRAMEWORK),
+    ("testing", "integrations"),
+    ("clusters",),
     # The whole laboratory lies above the framework.
     ("laboratory/user_files", "laboratory/used_files", "laboratory/units", "laboratory/samples"),
     *((f"laboratory/{module}",) for module in ("latency_tables", "sites", "links")),
-    ("laboratory/faults", "laboratory/log_harness", "laboratory/snapshot_folder", "laboratory/costs"),
+    ("laboratory/faults", "laboratory/log_harness", "laboratory/costs"),
     ("laboratory/checks", "laboratory/simulator/batch", "laboratory/mutants", "laboratory/link_model"),
     ("laboratory/inputs", "laboratory/services", "laboratory/metrics"),
     ("laboratory/simulator",),
-    ("actors/laboratory", "actors/bench"),
+    ("actors",),
     ("laboratory/results", "doctor"),
     ("laboratory/experiment",),
     tuple(
@@ -59,8 +69,13 @@ LAYER = {package: layer for layer, packages in enumerate(LAYERS) for package in 
 
 ONLY_IN = {
     "ray": (
-        *("actors/ray_support/", "actors/replicated/", "actors/laboratory/", "clusters/", "transports/ray_channel.py"),
-        *("actors/bench/", "testing/"),
+        "system/ray_support/",
+        "system/needs.py",
+        "framework/",
+        "actors/",
+        "clusters/",
+        "transports/ray_channel.py",
+        "testing/",
     ),
     "greenlet": ("testing/world/kernel.py",),
     "pyverbs": ("transports/verbs/device.py",),
@@ -90,7 +105,7 @@ def modules() -> dict[str, ast.Module]:
 
 def package_of(module: str) -> str:
     """Return the entry of `LAYERS` that a module belongs to, given its name below ``rayrdma``."""
-    parts = module.split(".")
+    parts = PARTS_OF_CORE.get(path := module.replace(".", "/"), path).split("/")
     return next((name for name in ("/".join(parts[:depth]) for depth in (4, 3, 2, 1)) if name in LAYER), "__init__")
 
 
@@ -125,8 +140,8 @@ def imported_packages(path: str) -> Iterator[tuple[str, int]]:
 
 def test_a_package_imports_only_the_layers_below() -> None:
     # A group can also run a protocol: `run` loads what that takes when it is called.
-    allowed = {("actors/replicated/primitives/group.py", "actors/laboratory")}
-    allowed.add(("actors/process/live_process.py", "laboratory/faults"))  # for annotations only
+    allowed = {("framework/primitives/group.py", "actors")}
+    allowed.add(("system/process/live_process.py", "laboratory/faults"))  # for annotations only
     upwards = [
         f"{path}:{line}: {package} must not import {other}"
         for path in modules()
@@ -135,6 +150,22 @@ def test_a_package_imports_only_the_layers_below() -> None:
         if other != package and LAYER[other] >= LAYER[package] and (path, other) not in allowed
     ]
     assert not upwards
+
+
+def test_the_layers_are_in_the_order_of_the_architecture_page() -> None:
+    page = (ROOT / "docs/maintainers/architecture.md").read_text(encoding="utf-8")
+    table = re.findall(r"(?m)^\| (`.+?`) \|", page.partition("## The folders")[2].partition("The framework has")[0])
+    rows = {folder: row for row, cell in enumerate(table) for folder in re.findall(r"`([\w/]+)/`", cell)}
+    folders = {file.parent.name for file in (ROOT / "rayrdma").glob("*/__init__.py")}
+    assert rows.keys() == folders
+    tops = (package.partition("/")[0] for packages in LAYERS for package in packages)
+    from_the_bottom = [rows[top] for top in tops if top in rows]
+    assert from_the_bottom == sorted(from_the_bottom, reverse=True)
+    parts = re.findall(
+        r"`(\w+)/`",
+        " ".join(re.findall(r"(?m)^\| (`.+?`) \|", page.partition("The framework has")[2].partition("\n## ")[0])),
+    )
+    assert parts[::-1] == [*dict.fromkeys(package.partition("/")[0] for package in FRAMEWORK)]
 
 
 def test_a_library_is_imported_only_where_it_belongs() -> None:
@@ -170,39 +201,41 @@ def test_what_the_simulator_runs_does_no_io() -> None:
     """No clock, no files, no network, no randomness of their own but a process's seeded one."""
     banned = {"time", "os", "io", "socket", "asyncio", "threading", "secrets", "subprocess", "pathlib", "logging"}
     allowed = {
-        "replication/state_machine/context.py": {"time"},  # of now(), for classes that are tested by themselves
-        "replication/serde/process_settings.py": {"os"},  # to notice a change of the time zone
-        "replication/serde/pickling.py": {"io"},  # BytesIO
-        "replication/serde/script_classes.py": {"secrets"},  # for the id of a class, which its pickle carries
-        "replication/serde/old_pickles.py": {"io"},
-        **{f"replication/serde/{name}.py": {"io"} for name in ("conversion", "script_keys")},
-        "replication/blobs/pickles.py": {"io"},
-        "replication/serde/state_parts.py": {"io", "threading"},  # to recognize files, conditions and threads
+        "core/state_machine/context.py": {"time"},  # of now(), for classes that are tested by themselves
+        "core/serde/process_settings.py": {"os"},  # to notice a change of the time zone
+        "core/serde/pickling.py": {"io"},  # BytesIO
+        "core/serde/script_classes.py": {"secrets"},  # for the id of a class, which its pickle carries
+        "earlier/old_pickles.py": {"io"},
+        **{f"core/serde/{name}.py": {"io"} for name in ("conversion", "script_keys")},
+        "transports/blobs/pickles.py": {"io"},
+        "core/serde/state_parts.py": {"io", "threading"},  # to recognize files, conditions and threads
         # The actor's own event loop uses asyncio's tasks and locks, and none of its I/O.
-        **{f"replication/coroutines/event_loop/{name}.py": {"asyncio"} for name in ("loop", "refusals", "tasks")},
-        **{f"replication/coroutines/{name}.py": {"asyncio"} for name in ("call_table", "comparison", "scheduler")},
-        "replication/coroutines/callbacks.py": {"asyncio"},  # to recognize a future
-        "replication/coroutines/later_uses.py": {"asyncio"},  # to recognize a sleep
-        **{f"replication/coroutines/{name}.py": {"asyncio"} for name in ("cancellation", "completions")},  # or a queue
-        "replication/coroutines/dropping.py": {"asyncio"},  # to release locks and queues
-        **{f"replication/coroutines/frames/{name}.py": {"asyncio"} for name in ("patch_releases", "stand_ins")},
-        "replication/coroutines/upgrade.py": {"asyncio"},  # to recognize a timeout
-        "replication/coroutines/rounds.py": {"asyncio"},  # or a task group
-        "replication/carry_over/migration.py": {"asyncio"},  # or a future
-        "replication/coroutines/construction.py": {"asyncio"},
-        **{f"replication/serde/{name}.py": {"asyncio"} for name in ("awaitables", "declared", "references")},
-        **{f"replication/coroutines/frames/{name}.py": {"asyncio"} for name in ("loading", "pickler")},
-        "replication/serde/python_versions.py": {"asyncio", "pathlib"},  # to recognize queues and paths
-        "replication/state_machine/events.py": {"os"},  # to recognize rayrdma's files, and to renew a lock in a fork
+        **{f"core/coroutines/event_loop/{name}.py": {"asyncio"} for name in ("loop", "refusals", "tasks")},
+        **{f"core/coroutines/{name}.py": {"asyncio"} for name in ("call_table", "comparison", "scheduler")},
+        "core/coroutines/callbacks.py": {"asyncio"},  # to recognize a future
+        "core/coroutines/later_uses.py": {"asyncio"},  # to recognize a sleep
+        **{f"core/coroutines/{name}.py": {"asyncio"} for name in ("cancellation", "completions")},  # or a queue
+        "core/coroutines/dropping.py": {"asyncio"},  # to release locks and queues
+        **{f"core/coroutines/frames/{name}.py": {"asyncio"} for name in ("patch_releases", "stand_ins")},
+        "core/coroutines/upgrade.py": {"asyncio"},  # to recognize a timeout
+        "core/coroutines/rounds.py": {"asyncio"},  # or a task group
+        "core/carry_over/migration.py": {"asyncio"},  # or a future
+        "core/coroutines/construction.py": {"asyncio"},
+        **{f"core/serde/{name}.py": {"asyncio"} for name in ("awaitables", "declared", "references")},
+        **{f"core/coroutines/frames/{name}.py": {"asyncio"} for name in ("loading", "pickler")},
+        "core/serde/python_versions.py": {"asyncio", "pathlib"},  # to recognize queues and paths
+        "core/state_machine/events.py": {"os"},  # to recognize rayrdma's files, and to renew a lock in a fork
         "model/native_state.py": {"io", "threading"},  # to recognize streams and thread-local objects
         "model/shared_files.py": {"os"},  # to identify the files that a protocol opens
     }
-    journal = "storage/journal", "storage/epochs.py", "storage/file_names.py", "storage/operations.py"
-    journal += ("storage/stored_blobs.py",)
+    core = "framework/core/", "framework/earlier/old_", "transports/blobs/"
+    journal = [
+        f"framework/storage/{name}" for name in ("journal", "epochs", "file_names", "operations", "stored_blobs")
+    ]
     for path in modules():
-        if path.startswith(("model/", "protocols/", "replication/", "laboratory/log_harness/", *journal)):
+        if path.startswith(("model/", "protocols/", "laboratory/log_harness/", *core, *journal)):
             used = {name.split(".", 1)[0] for name, _ in imports(path)}
-            assert banned & used == allowed.get(path, set()), path
+            assert banned & used == allowed.get(path.removeprefix("framework/"), set()), path
 
 
 @pytest.mark.sampled
@@ -210,9 +243,9 @@ def test_what_the_simulator_runs_does_no_io() -> None:
     ("module", "unneeded"),
     [
         ("laboratory.checks.observation", ("protocols",)),
-        ("actors.replicated.api.decorator", ("protocols", "laboratory", "actors.laboratory")),
-        ("actors.replicated.primitives.locks", ("protocols", "laboratory", "actors.laboratory")),
-        ("actors.replicated.primitives.group", ("protocols", "laboratory", "actors.laboratory")),
+        ("framework.api.decorator", ("protocols", "laboratory", "actors")),
+        ("framework.primitives.locks", ("protocols", "laboratory", "actors")),
+        ("framework.primitives.group", ("protocols", "laboratory", "actors")),
     ],
 )
 def test_who_uses_one_thing_does_not_load_the_others(module: str, unneeded: tuple[str, ...]) -> None:
@@ -224,9 +257,9 @@ def test_who_uses_one_thing_does_not_load_the_others(module: str, unneeded: tupl
 
 
 def test_public_names_of_the_framework_come_from_its_public_packages() -> None:
-    """Everything else under actors/, replication/ and storage/ is private."""
-    framework = "rayrdma.actors.", "rayrdma.replication.", "rayrdma.storage."
-    public = "rayrdma.actors.replicated.api.", "rayrdma.actors.replicated.primitives."
+    """Everything else in the framework is private."""
+    framework = "rayrdma.framework.", "rayrdma.system."
+    public = "rayrdma.framework.api.", "rayrdma.framework.primitives."
     sources = {name: f"rayrdma.{module}" for name, module in rayrdma._MODULE.items()}
     assert sources.keys() == set(rayrdma.__all__)
     assert {f"{module}.{name}" for name, module in sources.items()} <= {name for name, _ in imports("__init__.py")}
@@ -244,7 +277,7 @@ def test_names_that_work_without_ray_do_not_import_it() -> None:
 def test_every_package_has_a_layer() -> None:
     there = {package_of_file(path) for path in modules() if not path.endswith("__init__.py")}
     assert "__init__" not in there, "give it a layer in LAYERS"
-    assert {"model", "protocols", "laboratory/checks", "transports", "actors/replicated/api"} <= there
+    assert {"model", "protocols", "laboratory/checks", "transports", "framework/api"} <= there
 
 
 def test_an_upward_import_is_seen() -> None:
@@ -276,7 +309,7 @@ def test_actors_and_clusters_are_seen_inside_the_package() -> None:
 
 
 def test_the_framework_reads_no_clock_that_a_test_can_freeze() -> None:
-    files = (file for file in (Path(__file__).parents[1] / "actors/replicated").rglob("*.py"))
+    files = (ROOT / "rayrdma/framework").rglob("*.py")
     assert [file.name for file in files if re.search(r"(?<!`)\btime\.monotonic", file.read_text())] == []
 
 

@@ -67,7 +67,7 @@ def test_no_module_uses_a_name_that_old_builds_of_python_lack():
                 used.append((path, f"{node.value.id}.{node.attr}"))
     assert ("transports/local_socket.py", "os.eventfd") in used
     missing = [(path, name) for path, name in used if MISSING_IN_OLD_BUILDS.fullmatch(name)]
-    assert not missing, "define a constant in rayrdma/linux_constants.py, and call a function through ctypes"
+    assert not missing, "define a constant in rayrdma/system/linux_constants.py, and call a function through ctypes"
 
 
 @pytest.mark.slow

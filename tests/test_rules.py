@@ -8,7 +8,7 @@ from collections import Counter
 from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
-PACKAGES = "actors/replicated", "rayrdma/replication", "rayrdma/storage"
+PACKAGES = "rayrdma/framework", "rayrdma/transports/blobs"
 SOURCE = "\n".join(file.read_text("utf-8") for package in PACKAGES for file in (ROOT / package).rglob("*.py"))
 DEFINITIONS = Counter(re.findall(r"(?m)^    ([A-Z]\d(?=  )|[A-Z]\d\d(?= [^=]))", SOURCE))
 

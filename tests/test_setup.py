@@ -71,7 +71,7 @@ COMMANDS = {
     "test-cluster": ["-m tests.suites cluster"],
     "test-versions": ["-m tests.suites versions"],
     "test-browser": ["-m tests.suites browser"],
-    "kills": ["-m tests.actors.kills"],
+    "kills": ["-m tests.kills.main"],
     "soak": ["-m pytest", "--times 100"],
     "bench": ["bin/rayrdma bench"],
     "compare": [f"-m pip install --quiet {ISOLATION} -e '.[compare]'", "bin/rayrdma compare"],

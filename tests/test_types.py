@@ -20,8 +20,8 @@ PROGRAM = Path(__file__).with_name("typed_program.py").read_text()
 
 API = "decorator", "generics", "handle", "joined", "messages", "precedence", "replicated_class", "stand_in"
 FOLLOWED = (
-    *("rayrdma", "rayrdma.typed", "rayrdma.actors.replicated.spec.status", "rayrdma.actors.replicated.steps.step"),
-    *(f"rayrdma.actors.replicated.api.{module}" for module in (*API, "status_types", "steps", "transactions")),
+    *("rayrdma", "rayrdma.typed", "rayrdma.framework.spec.status", "rayrdma.framework.steps.step"),
+    *(f"rayrdma.framework.api.{module}" for module in (*API, "status_types", "steps", "transactions")),
     *("ray", "ray.actor", "ray._private.worker"),
 )
 """The modules that mypy reads. All of Ray and rayrdma would take half a minute."""

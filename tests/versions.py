@@ -46,7 +46,7 @@ EXTRAS = "lab", "optuna", "ui"
 """The extras that users install."""
 DEPENDENCY_TESTS = (
     *("tests/cli", "tests/clusters", "tests/laboratory/results", "tests/laboratory/studies"),
-    *("tests/model", "tests/storage", "tests/transports", "tests/ui"),
+    *("tests/model", "tests/framework/storage", "tests/transports", "tests/framework/ui"),
     "tests/integrations/test_optuna.py",
     "tests/released/test_released.py",  # the other files restore arrays that only NumPy 2 can unpickle
 )
@@ -150,7 +150,7 @@ def frames_pass() -> bool:
         wanted = [*PROJECT["dependencies"], f"ray=={NEWEST.partition('/')[0]}", "-c", folder / "pins.txt"]
 
         def run(release: str, action: str, stored_by: str, *options: str) -> bool:
-            program = ["-m", "tests.replication.coroutines.frames.waits", action, folder / f"{stored_by}.frames"]
+            program = ["-m", "tests.framework.core.coroutines.frames.waits", action, folder / f"{stored_by}.frames"]
             environment = os.environ | {"PYTHONPATH": str(packages[release])}
             failed = subprocess.run([pythons[release], *options, *program], cwd=ROOT, env=environment).returncode
             if failed:

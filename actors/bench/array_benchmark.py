@@ -10,7 +10,7 @@ from typing import Any
 import numpy
 import ray
 
-from rayrdma.actors.replicated.api.decorator import read, replicated
+from rayrdma.framework.api.decorator import read, replicated
 
 MB = 10**6
 STATE_MB, ROUND_MB, MIN_CALLS_PER_ROUND = 40, 80, 2

@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 
 import ray
 
-from rayrdma.actors.replicated.api.decorator import Handle, read, replicated
-from rayrdma.actors.replicated.caller.refs.actor_ref import find_running_actor
+from rayrdma.framework.api.decorator import Handle, read, replicated
+from rayrdma.framework.caller.refs.actor_ref import find_running_actor
 
 POOL = "benchmark"
 REPLICA_COUNT = 3

@@ -16,8 +16,8 @@ from typing import Any
 import ray
 
 from rayrdma.actors.bench.call_benchmark import TimedCounter
-from rayrdma.actors.replicated.api.decorator import Handle, replicated
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.api.decorator import Handle, replicated
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
 from rayrdma.transports.message_stream import MessageStream
 
 STAGES = (

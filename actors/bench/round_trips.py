@@ -11,10 +11,10 @@ from typing import Any, NamedTuple
 
 import ray
 
-from rayrdma.actors.ray_support.cluster import ray_session
 from rayrdma.model.operations import WRITE
 from rayrdma.model.permissions import everyone
 from rayrdma.model.regions import Record, Region
+from rayrdma.system.ray_support.cluster import ray_session
 from rayrdma.transports.direct import Direct, Plain
 from rayrdma.transports.links import Inbox, Outbox
 from rayrdma.transports.ray_channel import RayEnd, RayServer, sender

@@ -10,8 +10,8 @@ from typing import Any
 
 import ray
 
-from rayrdma.actors.replicated.api.decorator import replicated
-from rayrdma.actors.replicated.steps.step import step
+from rayrdma.framework.api.decorator import replicated
+from rayrdma.framework.steps.step import step
 
 Workflow = Callable[[int], int]
 """A function that runs the given number of steps, and returns how many were completed."""

@@ -13,10 +13,10 @@ from typing import Any, NamedTuple
 
 import ray
 
-from rayrdma.actors.ray_support.cluster import ray_session
-from rayrdma.actors.ray_support.nodes import NAMESPACE
-from rayrdma.actors.replicated.api.decorator import replicated
+from rayrdma.framework.api.decorator import replicated
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.system.ray_support.cluster import ray_session
+from rayrdma.system.ray_support.nodes import NAMESPACE
 
 BURSTS, CALLS_PER_BURST, FAILOVERS = 10, 100, 5
 HEALTH_TIMEOUT_S, HEALTH_POLL_S = 300.0, 0.2

@@ -15,9 +15,9 @@ from typing import Any, NamedTuple
 import ray
 from ray.util.queue import Queue as PlainQueue
 
-from rayrdma.actors.replicated.primitives.barriers import Barrier
-from rayrdma.actors.replicated.primitives.locks import Lock
-from rayrdma.actors.replicated.primitives.queues import Queue
+from rayrdma.framework.primitives.barriers import Barrier
+from rayrdma.framework.primitives.locks import Lock
+from rayrdma.framework.primitives.queues import Queue
 
 WAITER_BLOCK_DELAY_S = 0.05
 """Seconds that the driver sleeps before it triggers an event, so that the waiter is certain to be blocked."""

@@ -11,11 +11,11 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from rayrdma.actors.laboratory.devices import shared_device
-from rayrdma.actors.laboratory.host.agenda import Agenda
-from rayrdma.actors.laboratory.host.network import DelayedConnection, LiveNetwork
-from rayrdma.actors.laboratory.memory_layout import MemoryLayout, with_ranks
-from rayrdma.actors.laboratory.tracing.effects import EffectLog, NumberedConnection
+from rayrdma.actors.devices import shared_device
+from rayrdma.actors.host.agenda import Agenda
+from rayrdma.actors.host.network import DelayedConnection, LiveNetwork
+from rayrdma.actors.memory_layout import MemoryLayout, with_ranks
+from rayrdma.actors.tracing.effects import EffectLog, NumberedConnection
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.operations import CHANGE_PERMISSION
 from rayrdma.model.outcomes import NAK
@@ -28,7 +28,7 @@ from rayrdma.transports.verbs.preparation import Preparation
 from rayrdma.transports.wire_format import FrameConnection, FrameEnd
 
 if TYPE_CHECKING:
-    from rayrdma.actors.laboratory.verbs_connection import MonitoredConnection
+    from rayrdma.actors.verbs_connection import MonitoredConnection
     from rayrdma.transports.verbs.lines import Port
 
 MAX_EARLY_CONNECTIONS = 1000
@@ -67,7 +67,7 @@ class Reach(dict[int, Any]):
 
 
 class RankedConnection:
-    """A connection to a memory that knows its users by rank: see `rayrdma.actors.laboratory.memory_layout`."""
+    """A connection to a memory that knows its users by rank: see `rayrdma.actors.memory_layout`."""
 
     __slots__ = ("_connection", "_users")
 
@@ -179,7 +179,7 @@ class HostConnections:
     def add_verbs(self, memory: int, agent: str, secret_of: Callable[[int], str]) -> None:
         """Give each local user its own queue pairs to a memory, whose agent listens at ``agent``."""
         # Imported late, because pyverbs is optional.
-        from rayrdma.actors.laboratory.verbs_connection import MonitoredConnection
+        from rayrdma.actors.verbs_connection import MonitoredConnection
         from rayrdma.transports.verbs.lines import Port
 
         regions = self.layout.regions(memory)

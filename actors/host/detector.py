@@ -21,12 +21,12 @@ from time import monotonic
 
 import msgspec
 
-from rayrdma.actors.laboratory.host.network import LiveNetwork
-from rayrdma.actors.laboratory.reports import fingerprint
-from rayrdma.actors.process.live_process import SECONDS_PER_MS
-from rayrdma.actors.process.omega import SUSPICION_TIMEOUT_STEPS, LiveOmega, is_process_running
+from rayrdma.actors.host.network import LiveNetwork
+from rayrdma.actors.reports import fingerprint
 from rayrdma.laboratory.link_model import LinkModel
 from rayrdma.model.regions import MALFORMED_DATA_ERRORS
+from rayrdma.system.process.live_process import SECONDS_PER_MS
+from rayrdma.system.process.omega import SUSPICION_TIMEOUT_STEPS, LiveOmega, is_process_running
 from rayrdma.transports.links import Inbox, Outbox
 
 STEPS_PER_HEARTBEAT = 2

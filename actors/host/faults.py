@@ -18,10 +18,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from operator import attrgetter
 
-from rayrdma.actors.laboratory.host.agenda import Agenda
-from rayrdma.actors.laboratory.timetable import TimedAction, Timetable
-from rayrdma.actors.process.live_process import CrashCountdown
+from rayrdma.actors.host.agenda import Agenda
+from rayrdma.actors.timetable import TimedAction, Timetable
 from rayrdma.laboratory.faults.plan import After, Crash, Down, Fault, Pause, Restart
+from rayrdma.system.process.live_process import CrashCountdown
 
 
 class HostFaults:

@@ -11,12 +11,11 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from rayrdma.actors.laboratory.by_value import dump_result
-from rayrdma.actors.laboratory.host.router import Mailbox
-from rayrdma.actors.laboratory.reports import InstanceReport, TimedDecision
-from rayrdma.actors.laboratory.tracing.event_log import EventLog, Recorder
-from rayrdma.actors.laboratory.tracing.notebook import Notebook
-from rayrdma.actors.process.live_process import MAX_MESSAGES_PER_STEP, SECONDS_PER_MS, LiveProcess
+from rayrdma.actors.by_value import dump_result
+from rayrdma.actors.host.router import Mailbox
+from rayrdma.actors.reports import InstanceReport, TimedDecision
+from rayrdma.actors.tracing.event_log import EventLog, Recorder
+from rayrdma.actors.tracing.notebook import Notebook
 from rayrdma.laboratory.checks.ending import may_linger
 from rayrdma.laboratory.checks.observation import Holdup
 from rayrdma.model.errors import ProtocolError
@@ -26,6 +25,7 @@ from rayrdma.model.regions import Record, Value
 from rayrdma.model.tasks import Completion
 from rayrdma.model.trace import CameUp, Crashed, Decided, Event, Lost, Paused, Restarted, Resumed, WentDown
 from rayrdma.model.waits import Change, Sleep
+from rayrdma.system.process.live_process import MAX_MESSAGES_PER_STEP, SECONDS_PER_MS, LiveProcess
 
 MAX_OPERATIONS_PER_TURN = 128
 """Shared memory responds within the call, so without this limit a loop that polls it would never yield (X3). It

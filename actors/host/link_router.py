@@ -11,10 +11,10 @@ from heapq import heappop, heappush
 from time import monotonic
 from typing import Any
 
-from rayrdma.actors.laboratory.host.channel import Parcel
-from rayrdma.actors.laboratory.host.router import Mailbox, Router
-from rayrdma.actors.laboratory.ledger import Ledger
-from rayrdma.actors.process.live_process import SECONDS_PER_MS
+from rayrdma.actors.host.channel import Parcel
+from rayrdma.actors.host.router import Mailbox, Router
+from rayrdma.actors.ledger import Ledger
+from rayrdma.system.process.live_process import SECONDS_PER_MS
 from rayrdma.transports.links import Envelope
 
 

@@ -11,12 +11,12 @@ import time
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from rayrdma.actors.process.live_process import SECONDS_PER_MS
 from rayrdma.laboratory.faults.network import Network
 from rayrdma.laboratory.faults.plan import Fault
 from rayrdma.laboratory.link_model import LinkModel
 from rayrdma.laboratory.links import Links
 from rayrdma.model.operations import LOCAL_STEP_KINDS, READ_KINDS
+from rayrdma.system.process.live_process import SECONDS_PER_MS
 from rayrdma.transports.connection import PENDING, Call, Connection, Pending
 
 

@@ -1,11 +1,11 @@
-"""A host's part in proving that a round is at rest. `rayrdma.actors.laboratory.rest` has the whole argument."""
+"""A host's part in proving that a round is at rest. `rayrdma.actors.rest` has the whole argument."""
 
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping
 from typing import NamedTuple
 
-from rayrdma.actors.laboratory.host.hosted_process import HostedProcess
+from rayrdma.actors.host.hosted_process import HostedProcess
 from rayrdma.model.waits import Change
 
 

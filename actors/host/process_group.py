@@ -15,26 +15,24 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple
 
-from rayrdma.actors.laboratory.devices import has_software_device
-from rayrdma.actors.laboratory.host.agenda import Agenda
-from rayrdma.actors.laboratory.host.channel import HostChannel
-from rayrdma.actors.laboratory.host.connections import HostConnections
-from rayrdma.actors.laboratory.host.detector import HostBoard, HostDetector, OmegaView
-from rayrdma.actors.laboratory.host.faults import HostFaults
-from rayrdma.actors.laboratory.host.freezing import freeze_until
-from rayrdma.actors.laboratory.host.hosted_process import HostedProcess
-from rayrdma.actors.laboratory.host.link_router import LinkRouter
-from rayrdma.actors.laboratory.host.network import LiveNetwork
-from rayrdma.actors.laboratory.host.probe import ProbeRun, RestProbe
-from rayrdma.actors.laboratory.host.router import Router
-from rayrdma.actors.laboratory.host.scheduler import Scheduler
-from rayrdma.actors.laboratory.ledger import Ledger
-from rayrdma.actors.laboratory.reports import HostReport, HostStatus, InstanceReport, Known, Progress
-from rayrdma.actors.laboratory.tracing.event_log import Recorder, keeps_log
-from rayrdma.actors.laboratory.tracing.notebook import Notebook
-from rayrdma.actors.laboratory.wiring import BEATS, MESSAGES, ActorTrace, Peer, Wiring, has_common_start
-from rayrdma.actors.process.live_process import MIN_POLL_INTERVAL_S, SECONDS_PER_MS
-from rayrdma.actors.process.omega import HEARTBEAT_PERIOD_S
+from rayrdma.actors.devices import has_software_device
+from rayrdma.actors.host.agenda import Agenda
+from rayrdma.actors.host.channel import HostChannel
+from rayrdma.actors.host.connections import HostConnections
+from rayrdma.actors.host.detector import HostBoard, HostDetector, OmegaView
+from rayrdma.actors.host.faults import HostFaults
+from rayrdma.actors.host.freezing import freeze_until
+from rayrdma.actors.host.hosted_process import HostedProcess
+from rayrdma.actors.host.link_router import LinkRouter
+from rayrdma.actors.host.network import LiveNetwork
+from rayrdma.actors.host.probe import ProbeRun, RestProbe
+from rayrdma.actors.host.router import Router
+from rayrdma.actors.host.scheduler import Scheduler
+from rayrdma.actors.ledger import Ledger
+from rayrdma.actors.reports import HostReport, HostStatus, InstanceReport, Known, Progress
+from rayrdma.actors.tracing.event_log import Recorder, keeps_log
+from rayrdma.actors.tracing.notebook import Notebook
+from rayrdma.actors.wiring import BEATS, MESSAGES, ActorTrace, Peer, Wiring, has_common_start
 from rayrdma.laboratory.checks.observation import Holdup
 from rayrdma.laboratory.faults.behaviour import CollusionPlan
 from rayrdma.laboratory.faults.plan import After
@@ -43,6 +41,8 @@ from rayrdma.model.boundary import Boundary, ByzantineBoundary
 from rayrdma.model.shared_state import shared_state_of
 from rayrdma.model.signatures import Identity, Signer, Verifier
 from rayrdma.model.source_location import protocol_source_location
+from rayrdma.system.process.live_process import MIN_POLL_INTERVAL_S, SECONDS_PER_MS
+from rayrdma.system.process.omega import HEARTBEAT_PERIOD_S
 from rayrdma.transports.guard import admit
 from rayrdma.transports.links import Inbox, Outbox, await_links
 from rayrdma.transports.sockets import new_key

@@ -10,12 +10,12 @@ from itertools import count
 from time import monotonic
 from typing import Any
 
-from rayrdma.actors.laboratory.host.agenda import Agenda
-from rayrdma.actors.laboratory.host.backlog import CHECK_INTERVAL_BYTES, QUEUE_ENTRY_BYTES, check_backlog
-from rayrdma.actors.laboratory.host.channel import HostChannel, Parcel
-from rayrdma.actors.laboratory.host.faults import HostFaults
-from rayrdma.actors.laboratory.host.network import LiveNetwork
-from rayrdma.actors.laboratory.ledger import Ledger
+from rayrdma.actors.host.agenda import Agenda
+from rayrdma.actors.host.backlog import CHECK_INTERVAL_BYTES, QUEUE_ENTRY_BYTES, check_backlog
+from rayrdma.actors.host.channel import HostChannel, Parcel
+from rayrdma.actors.host.faults import HostFaults
+from rayrdma.actors.host.network import LiveNetwork
+from rayrdma.actors.ledger import Ledger
 from rayrdma.laboratory.costs import message_size
 from rayrdma.model.protocol import Protocol, read_message
 from rayrdma.model.regions import ENCODE, Record

@@ -7,13 +7,13 @@ import os
 from collections.abc import Callable, Collection, Iterable, Mapping
 from time import monotonic
 
-from rayrdma.actors.laboratory.host.agenda import HAS_ALARM, Agenda
-from rayrdma.actors.laboratory.host.connections import HostConnections
-from rayrdma.actors.laboratory.host.faults import HostFaults
-from rayrdma.actors.laboratory.host.hosted_process import HostedProcess
-from rayrdma.actors.laboratory.host.probe import ProbeRun
-from rayrdma.actors.laboratory.host.router import Router
-from rayrdma.actors.laboratory.reports import Progress
+from rayrdma.actors.host.agenda import HAS_ALARM, Agenda
+from rayrdma.actors.host.connections import HostConnections
+from rayrdma.actors.host.faults import HostFaults
+from rayrdma.actors.host.hosted_process import HostedProcess
+from rayrdma.actors.host.probe import ProbeRun
+from rayrdma.actors.host.router import Router
+from rayrdma.actors.reports import Progress
 from rayrdma.model.shared_state import SharedState
 
 FLUSH_INTERVAL_S = 0.002

@@ -21,8 +21,8 @@ from rayrdma.cli.actors import resume, status
 from rayrdma.cli.host import bench, compare, doctor
 from rayrdma.cli.inspection import calls, cancel, forget, show, stop
 from rayrdma.cli.output import Interrupted, warn
+from rayrdma.framework.core.serde.tracebacks import is_traceback
 from rayrdma.model.errors import EnvironmentProblem, NotWritten, RayrdmaError, UsageError
-from rayrdma.replication.serde.tracebacks import is_traceback
 from rayrdma.text_files import check_utf8
 from rayrdma.version import VERSION
 

@@ -20,12 +20,12 @@ from rayrdma.cli.options import AsJson
 from rayrdma.cli.output import print_command_result
 from rayrdma.cli.runtime_env import RuntimeEnvFile, RuntimeEnvJson, WorkingDir, read_runtime_env
 from rayrdma.cli.storage import STORAGE_PATH_ENV
+from rayrdma.framework.core.inspection.display import printable
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.inspection.display import printable
 from rayrdma.terminal import show_facts
 
 if TYPE_CHECKING:
-    from rayrdma.actors.replicated.spec.status import ReplicaStatus, Status
+    from rayrdma.framework.spec.status import ReplicaStatus, Status
 
 POLL_INTERVAL_S = 0.5
 """Seconds between polls while ``status --wait`` or ``resume --machines`` is waiting."""
@@ -58,8 +58,8 @@ def status(
     timeout: Annotated[float, typer.Option(min=0, help="Seconds until --wait gives up and exits with code 2.")] = 300.0,
 ) -> int:
     """Show the replicated actors on a Ray cluster: their leaders, replica lag and fault tolerance."""
-    from rayrdma.actors.ray_support.cluster import AUTO_ADDRESS, ray_session  # imported late: imports Ray
-    from rayrdma.actors.replicated.api.cluster_status import collect_statuses
+    from rayrdma.framework.api.cluster_status import collect_statuses
+    from rayrdma.system.ray_support.cluster import AUTO_ADDRESS, ray_session  # imported late: imports Ray
 
     with ray_session(address or AUTO_ADDRESS):
         deadline, found = time.monotonic() + timeout, collect_statuses(name)
@@ -102,11 +102,11 @@ def resume(
     runtime_env_json: RuntimeEnvJson = None,
 ) -> int:
     """Start every stored actor, and its timers, on a Ray cluster without waiting for its first call."""
-    from rayrdma.actors.ray_support.cluster import AUTO_ADDRESS, ray_session  # imported late: imports Ray
-    from rayrdma.actors.ray_support.nodes import addresses
-    from rayrdma.actors.ray_support.variables import with_variables
-    from rayrdma.actors.replicated.directory import recovery
-    from rayrdma.storage.paths import display_path, list_actor_paths, normalize_storage_path
+    from rayrdma.framework.directory import recovery
+    from rayrdma.framework.storage.paths import display_path, list_actor_paths, normalize_storage_path
+    from rayrdma.system.ray_support.cluster import AUTO_ADDRESS, ray_session  # imported late: imports Ray
+    from rayrdma.system.ray_support.nodes import addresses
+    from rayrdma.system.ray_support.variables import with_variables
 
     environment = read_runtime_env(runtime_env, runtime_env_json, working_dir)
     path = normalize_storage_path(path)
@@ -148,7 +148,7 @@ def _print_statuses(named: bool, console: Console, found: list[Status]) -> None:
 
 def _pooled_actor_rows(members: list[Status]) -> Iterator[tuple[str, str]]:
     """Yield one (label, text) row of ``status`` for each class of actors in a pool."""
-    from rayrdma.actors.replicated.persistence.pool_replay import format_name_list
+    from rayrdma.framework.persistence.pool_replay import format_name_list
 
     by_class: dict[str, list[str]] = {}
     for member in members:
@@ -159,7 +159,7 @@ def _pooled_actor_rows(members: list[Status]) -> Iterator[tuple[str, str]]:
 
 def _status_rows(status: Status) -> Iterator[tuple[str, str]]:
     """Yield the (label, text) rows that ``status`` prints for one actor or pool."""
-    from rayrdma.actors.replicated.spec.diagnosis import diagnose, has_current_figures, replica_label
+    from rayrdma.framework.spec.diagnosis import diagnose, has_current_figures, replica_label
 
     if status.pool:
         yield "pool", f"{status.pool} (the log and replicas below are the pool's)"

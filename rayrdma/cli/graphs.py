@@ -10,7 +10,6 @@ from typing import Annotated, Any
 import typer
 
 from rayrdma.cli.output import print_command_result, progress_reporter, refuse_unused, warnings_as_lines
-from rayrdma.clusters.capacity import format_byte_count
 from rayrdma.clusters.nic import NicCache
 from rayrdma.clusters.tolerance import analyse
 from rayrdma.laboratory.inputs.scenario import check_choice
@@ -19,6 +18,7 @@ from rayrdma.laboratory.studies.topology import as_json_object, show_tolerance
 from rayrdma.model.errors import UsageError
 from rayrdma.protocols.hybrid_ben_or import HybridBenOr
 from rayrdma.protocols.mm_paxos import MMPaxos
+from rayrdma.system.capacity import format_byte_count
 
 from .codes import VIOLATED
 from .options import (

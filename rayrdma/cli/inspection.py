@@ -16,9 +16,9 @@ from rayrdma.cli.actors import RayAddressOption
 from rayrdma.cli.codes import BLOCKED
 from rayrdma.cli.options import AsJson
 from rayrdma.cli.output import print_command_result
-from rayrdma.replication.inspection.display import format_duration, group_calls, printable, without_colours
-from rayrdma.replication.inspection.records import CANCELLED, CANCELLING, CallInfo
-from rayrdma.replication.inspection.state import StateView
+from rayrdma.framework.core.inspection.display import format_duration, group_calls, printable, without_colours
+from rayrdma.framework.core.inspection.records import CANCELLED, CANCELLING, CallInfo
+from rayrdma.framework.core.inspection.state import StateView
 
 T = TypeVar("T")
 CALLS_PER_GROUP = 5
@@ -47,7 +47,7 @@ def calls(
     """
     if variables and call_id is None:
         raise typer.BadParameter("--variables needs the ID of a call")
-    from rayrdma.actors.replicated.api import inspection  # imported late: imports Ray
+    from rayrdma.framework.api import inspection  # imported late: imports Ray
 
     with _connected(address):
         if call_id is None:
@@ -71,8 +71,8 @@ def cancel(
 
     If the call blocks the actor, its leader is killed. The running steps of other calls are then repeated.
     """
-    from rayrdma.actors.replicated.api.inspection import cancel_call  # imported late: imports Ray
-    from rayrdma.replication.inspection.steps import AWAITS_ITS_THREAD
+    from rayrdma.framework.api.inspection import cancel_call  # imported late: imports Ray
+    from rayrdma.framework.core.inspection.steps import AWAITS_ITS_THREAD
 
     with _connected(address):
         call = cancel_call(actor, call_id, force=force, timeout=timeout)
@@ -99,7 +99,7 @@ def forget(
     """Drop the kept results of call ids, to make room in an actor. A repeat of a forgotten id runs again."""
     if bool(call_ids) == (older_than is not None):
         raise typer.BadParameter("pass either IDs or --older-than; --older-than 0 forgets all finished calls")
-    from rayrdma.actors.replicated.api.inspection import forget_calls  # imported late: imports Ray
+    from rayrdma.framework.api.inspection import forget_calls  # imported late: imports Ray
 
     with _connected(address):
         count = forget_calls(actor, call_ids or None, older_than=older_than, timeout=timeout)
@@ -117,7 +117,7 @@ def show(
     timeout: Timeout = 5.0,
 ) -> None:
     """Show the first 100 attributes or items of an actor's state, or of a part of it. None of its code runs."""
-    from rayrdma.actors.replicated.api.inspection import show_state  # imported late: imports Ray
+    from rayrdma.framework.api.inspection import show_state  # imported late: imports Ray
 
     with _connected(address):
         print_command_result(show_state(actor, attribute, timeout=timeout), as_json, _printer(_state))
@@ -130,7 +130,7 @@ def stop(
     address: RayAddressOption = None,
 ) -> None:
     """Stop an actor or a pool. A stored one keeps its data and restarts at its next use; any other loses its state."""
-    from rayrdma.actors.replicated.api.inspection import stop_actor  # imported late: imports Ray
+    from rayrdma.framework.api.inspection import stop_actor  # imported late: imports Ray
 
     with _connected(address):
         storage = stop_actor(actor, delete=delete)
@@ -140,8 +140,8 @@ def stop(
 
 @contextmanager
 def _connected(address: str | None) -> Iterator[None]:
-    from rayrdma.actors.ray_support.cluster import AUTO_ADDRESS, ray_session
-    from rayrdma.actors.replicated.api.cluster_status import one_line_errors
+    from rayrdma.framework.api.cluster_status import one_line_errors
+    from rayrdma.system.ray_support.cluster import AUTO_ADDRESS, ray_session
 
     with ray_session(address or AUTO_ADDRESS), one_line_errors():
         yield

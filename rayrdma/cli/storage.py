@@ -20,7 +20,7 @@ from rayrdma.terminal import grid
 from .options import AsJson
 
 if TYPE_CHECKING:
-    from rayrdma.actors.replicated.persistence.backups import StoredActor
+    from rayrdma.framework.persistence.backups import StoredActor
 
 STORAGE_PATH_ENV = "RAYRDMA_STORAGE_PATH"
 MAX_LISTED_ACTORS = 200
@@ -50,8 +50,8 @@ def ls(
 
     Only --check runs the actors' code. It imports their modules, and replays their calls without a network.
     """
-    from rayrdma.actors.replicated.persistence.backups import list_stored_actors  # imported late: slow to import
-    from rayrdma.storage.paths import display_path
+    from rayrdma.framework.persistence.backups import list_stored_actors  # imported late: slow to import
+    from rayrdma.framework.storage.paths import display_path
 
     def show(console: Console, found: list[StoredActor]) -> None:
         if not found:
@@ -87,7 +87,7 @@ def backup(
     force: Annotated[bool, typer.Option("--force", help="Overwrite the file if it exists.")] = False,
 ) -> int:
     """Copy a stored actor to a backup file. The actor may be running."""
-    from rayrdma.actors.replicated.persistence.backups import back_up
+    from rayrdma.framework.persistence.backups import back_up
 
     try:
         timestamp = None if at is None else datetime.fromisoformat(at).timestamp()
@@ -107,7 +107,7 @@ def restore(
     ] = False,
 ) -> int:
     """Write a backup to a storage path. The next cluster that opens the actor starts from that state."""
-    from rayrdma.actors.replicated.persistence import backups
+    from rayrdma.framework.persistence import backups
 
     _import_from_working_directory()
     backups.restore(storage_path, name, file, replace)
@@ -121,7 +121,7 @@ def accept_replay(name: Name, storage_path: StoragePath) -> int:
 
     The actor, or its pool, must not be running. Back up that actor or pool first, to keep the original calls.
     """
-    from rayrdma.actors.replicated.persistence import backups
+    from rayrdma.framework.persistence import backups
 
     _import_from_working_directory()
     backups.accept_replay(storage_path, name)
@@ -136,7 +136,7 @@ def drop_coroutines(name: Name, storage_path: StoragePath) -> int:
 
     The actor must not be running. Back it up first, to keep its coroutines.
     """
-    from rayrdma.actors.replicated.persistence import backups
+    from rayrdma.framework.persistence import backups
 
     _import_from_working_directory()
     backups.drop_coroutines(storage_path, name)

@@ -10,8 +10,8 @@ import typer
 
 from rayrdma.cli.options import check_output_path
 from rayrdma.cli.output import print_command_result, progress_reporter, warn
+from rayrdma.framework.core.inspection.display import printable
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.inspection.display import printable
 
 from .options import (
     AsJson,

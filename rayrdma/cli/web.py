@@ -19,11 +19,11 @@ def ui(
 
     It listens on loopback only, and needs the token in the printed URL. From another host, forward the port by ssh -L.
     """
-    from rayrdma.ui.server import listen, serve  # imported late: needs aiohttp
+    from rayrdma.framework.ui.server import listen, serve  # imported late: needs aiohttp
 
     with listen(port) as listener:
-        from rayrdma.actors.ray_support.cluster import AUTO_ADDRESS, ray_session  # imported late: imports Ray
-        from rayrdma.ui.cluster import ClusterPage
+        from rayrdma.framework.ui.cluster import ClusterPage
+        from rayrdma.system.ray_support.cluster import AUTO_ADDRESS, ray_session  # imported late: imports Ray
 
         with ray_session(address or AUTO_ADDRESS):
             page = ClusterPage()

@@ -11,7 +11,7 @@ from array import array
 from bisect import bisect_right
 from typing import TypeAlias
 
-from rayrdma.actors.replicated.api.decorator import read
+from rayrdma.framework.api.decorator import read
 from rayrdma.model.errors import UsageError
 
 Position: TypeAlias = tuple[int, int]

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Unpack
 
-from rayrdma.actors.replicated.primitives.base import Options, Primitive
+from rayrdma.framework.primitives.base import Options, Primitive
 from rayrdma.integrations.journal_state import START, Journal, Position
 from rayrdma.model.errors import require_integer
 

@@ -1,1 +1,1 @@
-"""The laboratory: runs, checks and measures the protocols. Its Ray actors are in `rayrdma.actors.laboratory`."""
+"""The laboratory: runs, checks and measures the protocols. Its Ray actors are in `rayrdma.actors`."""

@@ -20,8 +20,6 @@ from weakref import WeakKeyDictionary
 
 from msgspec import structs
 
-from rayrdma.clusters.capacity import NotEnoughMemory
-from rayrdma.clusters.needs import Needs
 from rayrdma.clusters.placement import Placement
 from rayrdma.laboratory.checks.registry import reads_whole_trace
 from rayrdma.laboratory.faults.byzantine import RENAMED_BEHAVIOURS
@@ -54,6 +52,8 @@ from rayrdma.model.graph import Graph, complete
 from rayrdma.model.protocol import Protocol, regions_of
 from rayrdma.model.regions import ENCODE, Value
 from rayrdma.protocols.pbft import PBFT
+from rayrdma.system.capacity import NotEnoughMemory
+from rayrdma.system.needs import Needs
 
 if TYPE_CHECKING:
     from rayrdma.clusters.topology import Topology  # imports NumPy, which runs without a graph do not need
@@ -316,7 +316,7 @@ class Experiment:
             # Faults that name a node need the cluster's node count. Validate everything else before starting Ray.
             rest = Experiment(self.protocol, self.inputs, scaling=self.scaling, run=self.config).scenario()
             if rest.machines is None:
-                from rayrdma.actors.laboratory.coordinator import count_machines
+                from rayrdma.actors.coordinator import count_machines
 
                 with count_machines(rest.address, rest.needs) as machines:
                     scaling = replace(self.scaling, machines=machines)
@@ -634,7 +634,7 @@ def _run_live(
     activity: Activity | None,
     on_start: Callable[[], object],
 ) -> None:
-    from rayrdma.actors.laboratory.coordinator import Coordinator  # imported late: imports Ray
+    from rayrdma.actors.coordinator import Coordinator  # imported late: imports Ray
 
     with Coordinator.start(scenario, activity) as coordinator:
         on_start()

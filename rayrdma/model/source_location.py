@@ -11,7 +11,7 @@ from types import FrameType
 
 _PACKAGE = __file__.rpartition("/model/")[0]
 _PROTOCOL_PATHS = tuple(
-    f"{_PACKAGE}/{package}/" for package in ("protocols", "replication", "laboratory/faults/byzantine")
+    f"{_PACKAGE}/{package}/" for package in ("protocols", "framework/core", "laboratory/faults/byzantine")
 )
 _LIBRARY_PATHS = (f"{_PACKAGE}/", "<", *(f"{sysconfig.get_path(name)}/" for name in ("stdlib", "purelib", "platlib")))
 

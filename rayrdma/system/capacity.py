@@ -13,8 +13,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from rayrdma.clusters import cgroups
 from rayrdma.model.errors import UsageError
+from rayrdma.system import cgroups
 
 BYTES_PER_NODE = 200
 """A lower estimate of the memory needed per node of a graph that is read from a file."""

@@ -8,11 +8,11 @@ from contextlib import ExitStack
 from types import TracebackType
 from typing import Any, Self
 
-from rayrdma.actors.replicated.api.handle import Handle
-from rayrdma.actors.replicated.directory.recovery import restore_all
-from rayrdma.actors.replicated.persistence.storage_config import STORAGE_PATH_VARIABLE
-from rayrdma.actors.replicated.primitives.base import Primitive
-from rayrdma.actors.replicated.steps.step import REPLACEMENTS, Step, without_decorators
+from rayrdma.framework.api.handle import Handle
+from rayrdma.framework.directory.recovery import restore_all
+from rayrdma.framework.persistence.storage_config import STORAGE_PATH_VARIABLE
+from rayrdma.framework.primitives.base import Primitive
+from rayrdma.framework.steps.step import REPLACEMENTS, Step, without_decorators
 from rayrdma.model.errors import EnvironmentProblem, UsageError, require_integer
 from rayrdma.testing import ended, real_locks, user_locks
 from rayrdma.testing.deadlock import DeadlockDetector, name_permit_holders

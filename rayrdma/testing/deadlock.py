@@ -16,8 +16,8 @@ from pathlib import Path
 from types import FrameType
 from typing import Any, NamedTuple
 
-from rayrdma.actors.replicated.caller.remote import waiting as ray_functions
-from rayrdma.actors.replicated.primitives import locks
+from rayrdma.framework.caller.remote import waiting as ray_functions
+from rayrdma.framework.primitives import locks
 from rayrdma.testing import user_locks
 from rayrdma.testing.replicas import Replicas
 from rayrdma.testing.world.kernel import Fiber, Kernel
@@ -26,6 +26,8 @@ from rayrdma.testing.world.linker import Linker
 SAMPLE_INTERVAL_S = 30.0
 MAX_WAIT_FOR_TIMERS_S = 3600.0
 """A periodic timer never ends, so a wait is reported after this long even if an actor has timers."""
+LIVE_PACKAGES = "rayrdma.framework.", "rayrdma.system."
+"""The prefixes of the modules in which a caller can wait."""
 SLEEPS = ("sleep", "advance", "on_simulated_thread")
 LIBRARIES = ("rayrdma", "asyncio", "concurrent", "contextlib", "selectors", "ray", "threading", "queue")
 
@@ -74,7 +76,7 @@ class Wait(NamedTuple):
         if self.call.f_globals is vars(ray_functions):
             return f"{who} waits in ray.{self.call.f_code.co_name}"
         target = self.call.f_locals.get("self")
-        if type(target).__module__.startswith("rayrdma.actors.replicated."):
+        if type(target).__module__.startswith("rayrdma.framework."):
             return f"{who} waits in {type(target).__name__}.{self.call.f_code.co_name} of {target!r}"
         if isinstance(target, user_locks.Lock):
             variables = *self.caller.f_globals.items(), *self.caller.f_locals.items()
@@ -187,6 +189,6 @@ def _direct_wait_of(stack: list[FrameType]) -> Wait | None:
     for frame in reversed(stack):
         if frame.f_code.co_name == "run_forever":
             break
-        if frame.f_code.co_name in SLEEPS or frame.f_globals.get("__name__", "").startswith("rayrdma.actors."):
+        if frame.f_code.co_name in SLEEPS or frame.f_globals.get("__name__", "").startswith(LIVE_PACKAGES):
             return Wait(frame, 0, frame)
     return None

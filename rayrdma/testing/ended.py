@@ -12,16 +12,16 @@ from typing import Any
 
 import ray
 
-from rayrdma.actors.replicated.api import handle
-from rayrdma.actors.replicated.api.joined import Joined
-from rayrdma.actors.replicated.api.subscriptions import watch
-from rayrdma.actors.replicated.caller.call_router import CallRouter
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
-from rayrdma.actors.replicated.caller.refs.pooled_ref import PooledRef
-from rayrdma.actors.replicated.caller.remote.call import DirectCall
-from rayrdma.actors.replicated.caller.remote.object_ref import DirectObjectRef
-from rayrdma.actors.replicated.primitives.group import Membership
-from rayrdma.actors.replicated.replica.local_calls import LocalCalls
+from rayrdma.framework.api import handle
+from rayrdma.framework.api.joined import Joined
+from rayrdma.framework.api.subscriptions import watch
+from rayrdma.framework.caller.call_router import CallRouter
+from rayrdma.framework.caller.refs.actor_ref import ActorRef
+from rayrdma.framework.caller.refs.pooled_ref import PooledRef
+from rayrdma.framework.caller.remote.call import DirectCall
+from rayrdma.framework.caller.remote.object_ref import DirectObjectRef
+from rayrdma.framework.primitives.group import Membership
+from rayrdma.framework.replica.local_calls import LocalCalls
 from rayrdma.model.errors import UsageError
 from rayrdma.testing.world.kernel import ENDED
 from rayrdma.testing.world.linker import Linker

@@ -14,16 +14,16 @@ import math
 from collections.abc import Iterator
 from typing import Any
 
-from rayrdma.actors.replicated.caller.remote import waiting
-from rayrdma.actors.replicated.caller.remote.sender import Sender
-from rayrdma.actors.replicated.primitives.lease_renewer import RENEWALS_PER_LEASE, LeaseRenewer
-from rayrdma.actors.replicated.replica import step_workers
-from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
-from rayrdma.replication.consensus.log_clock import MAX_DELAY_NS
-from rayrdma.replication.consensus.outages import downtime_ns
-from rayrdma.replication.coroutines.machine import CoroutineMachine
-from rayrdma.replication.pools.pool_machine import Pool
-from rayrdma.testing.deadlock import DeadlockDetector, Wait, fiber_stack, wait_of
+from rayrdma.framework.caller.remote import waiting
+from rayrdma.framework.caller.remote.sender import Sender
+from rayrdma.framework.core.consensus.log_clock import MAX_DELAY_NS
+from rayrdma.framework.core.consensus.outages import downtime_ns
+from rayrdma.framework.core.coroutines.machine import CoroutineMachine
+from rayrdma.framework.core.pools.pool_machine import Pool
+from rayrdma.framework.primitives.lease_renewer import RENEWALS_PER_LEASE, LeaseRenewer
+from rayrdma.framework.replica import step_workers
+from rayrdma.framework.replica.supervisor import ReplicaSupervisor
+from rayrdma.testing.deadlock import LIVE_PACKAGES, DeadlockDetector, Wait, fiber_stack, wait_of
 from rayrdma.testing.replicas import Replicas, is_checking
 from rayrdma.testing.user_locks import USER_LOCK
 from rayrdma.testing.world.clock import START_OF_TIME_NS
@@ -127,7 +127,7 @@ class IdleTimeSkipper:
             if (wait := wait_of(stack)) is None and fiber.name != "asyncio":  # `to_thread` leaves no frame of the test
                 continue
             # A lock or queue waits in repeated requests, so its deadline is no timer, but the local variable `until`.
-            frames = (frame for frame in stack if frame.f_globals.get("__name__", "").startswith("rayrdma.actors."))
+            frames = (frame for frame in stack if frame.f_globals.get("__name__", "").startswith(LIVE_PACKAGES))
             deadlines = [until for frame in frames if isinstance(until := frame.f_locals.get("until"), float)]
             # So do `ray.get` and `ray.wait`, in short slices.
             hooks = (frame for frame in stack if frame.f_globals is vars(waiting))

@@ -9,14 +9,14 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
-from rayrdma.actors.replicated.replica.poll_interval import MAX_FOLLOWER_POLL_S
-from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
+from rayrdma.framework.core.coroutines.machine import CoroutineMachine
+from rayrdma.framework.core.executor.commands import COSTLY_CHECK_BYTES
+from rayrdma.framework.core.executor.executor import Executor
+from rayrdma.framework.core.pools.pool_machine import Pool
+from rayrdma.framework.replica.poll_interval import MAX_FOLLOWER_POLL_S
+from rayrdma.framework.replica.supervisor import ReplicaSupervisor
+from rayrdma.framework.storage.paths import storage_path_of
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.coroutines.machine import CoroutineMachine
-from rayrdma.replication.executor.commands import COSTLY_CHECK_BYTES
-from rayrdma.replication.executor.executor import Executor
-from rayrdma.replication.pools.pool_machine import Pool
-from rayrdma.storage.paths import storage_path_of
 from rayrdma.testing.world.kernel import Process
 from rayrdma.testing.world.world import World
 

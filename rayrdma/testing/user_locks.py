@@ -22,8 +22,8 @@ from time import monotonic
 from types import FrameType, GenericAlias
 from typing import Any
 
-from rayrdma.actors.replicated.code.packages import INSTALL_DIRECTORIES
-from rayrdma.replication.serde.state_parts import LOCK_TYPES
+from rayrdma.framework.code.packages import INSTALL_DIRECTORIES
+from rayrdma.framework.core.serde.state_parts import LOCK_TYPES
 from rayrdma.testing.world.kernel import Kernel, WaitQueue
 from rayrdma.testing.world.linker import Linker
 

@@ -1,4 +1,4 @@
-"""The files of one log's blobs on this node: rules V1 and V3 to V5 in `rayrdma.replication.blobs`.
+"""The files of one log's blobs on this node: rules V1 and V3 to V5 in `rayrdma.transports.blobs`.
 
 The kernel does the bookkeeping, so a process may die at any point:
 
@@ -24,7 +24,7 @@ from pathlib import Path
 from weakref import WeakSet
 
 from rayrdma.model.regions import Piece
-from rayrdma.replication.blobs.blob import Blob, PrivateMapping, blob_in_heap, has_id, id_of
+from rayrdma.transports.blobs.blob import Blob, PrivateMapping, blob_in_heap, has_id, id_of
 from rayrdma.transports.ownership import check_directory, check_user
 from rayrdma.transports.shared_space import require_space, space_in
 

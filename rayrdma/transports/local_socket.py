@@ -23,8 +23,8 @@ import msgspec
 
 from rayrdma.interrupts import InterruptSafe
 from rayrdma.model.regions import Record
-from rayrdma.replication.blobs.bundle import lacks_blobs
 from rayrdma.transports.blob_files import BlobFiles
+from rayrdma.transports.blobs.bundle import lacks_blobs
 from rayrdma.transports.message_stream import SplitMessage
 from rayrdma.transports.shared_blobs import BLOBS_TAKEN, CAN_SHARE, decode_shared, encode_shared
 

@@ -26,7 +26,7 @@ from nacl._sodium import ffi, lib  # type: ignore[import-not-found]
 from nacl.exceptions import CryptoError
 from nacl.public import Box, PrivateKey, PublicKey
 
-from rayrdma.linux_constants import TCP_USER_TIMEOUT
+from rayrdma.system.linux_constants import TCP_USER_TIMEOUT
 
 from .endpoints import family
 

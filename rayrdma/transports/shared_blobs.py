@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from rayrdma.replication.blobs.bundle import Bundle, by_name, with_blobs
 from rayrdma.transports.blob_files import BlobFiles
+from rayrdma.transports.blobs.bundle import Bundle, by_name, with_blobs
 from rayrdma.transports.message_stream import SplitMessage
 
 CAN_SHARE, BLOBS_TAKEN = b"\xc1share", b"\xc1taken"

@@ -14,7 +14,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import NamedTuple
 
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.steady_clock import monotonic
 
 SEARCH_INTERVAL_S = 60
 """How soon a process notices a second Ray on its host."""

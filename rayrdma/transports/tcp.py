@@ -25,7 +25,7 @@ from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.process import COUNTS_PER_INCARNATION
 from rayrdma.model.regions import ENCODE, MALFORMED_DATA_ERRORS, Record
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.steady_clock import monotonic
 
 from .endpoints import endpoint_of, family, host_and_port
 from .local_socket import LocalSocketClient

@@ -2,7 +2,7 @@
 
 import sys
 
-from rayrdma.actors.laboratory.coordinator import Coordinator
+from rayrdma.actors.coordinator import Coordinator
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.protocols import ProtectedMemoryPaxos
 

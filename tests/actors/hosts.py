@@ -6,11 +6,11 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 
-from rayrdma.actors.laboratory.host.process_group import ProcessGroup
-from rayrdma.actors.laboratory.memory_layout import MemoryLayout
-from rayrdma.actors.laboratory.observing import NOT_TRACED, RoundRecord, observe
-from rayrdma.actors.laboratory.reports import Progress
-from rayrdma.actors.laboratory.wiring import Wiring
+from rayrdma.actors.host.process_group import ProcessGroup
+from rayrdma.actors.memory_layout import MemoryLayout
+from rayrdma.actors.observing import NOT_TRACED, RoundRecord, observe
+from rayrdma.actors.reports import Progress
+from rayrdma.actors.wiring import Wiring
 from rayrdma.laboratory.checks.registry import check
 from rayrdma.transports.shm import Arena
 

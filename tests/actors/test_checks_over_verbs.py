@@ -3,11 +3,11 @@
 from types import SimpleNamespace
 
 from rayrdma import Experiment, ScalingConfig
-from rayrdma.actors.laboratory.coordinator_actor import CoordinatorHost
-from rayrdma.actors.laboratory.observing import RoundRecord, observe
-from rayrdma.actors.laboratory.reports import InstanceReport
-from rayrdma.actors.laboratory.transport_plan import _why_avoid_verbs
-from rayrdma.actors.laboratory.wiring import Wiring
+from rayrdma.actors.coordinator_actor import CoordinatorHost
+from rayrdma.actors.observing import RoundRecord, observe
+from rayrdma.actors.reports import InstanceReport
+from rayrdma.actors.transport_plan import _why_avoid_verbs
+from rayrdma.actors.wiring import Wiring
 from rayrdma.laboratory.results.recording import Recording
 from tests.laboratory.checks.cases import SpinLock
 

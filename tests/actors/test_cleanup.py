@@ -12,12 +12,12 @@ from pathlib import Path
 import pytest
 import ray
 
-from rayrdma.actors.laboratory.coordinator import Coordinator
+from rayrdma.actors.coordinator import Coordinator
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.protocols import ProtectedMemoryPaxos
-from tests.actors.leftovers import actors, processes, runs, wait_for, wait_until_gone
 from tests.cli.command import start
+from tests.leftovers import actors, processes, runs, wait_for, wait_until_gone
 
 pytestmark = pytest.mark.live
 

@@ -14,10 +14,10 @@ import pytest
 import yaml
 
 from rayrdma.laboratory.bench.ports import free_port
-from tests.actors import monitoring
-from tests.actors.heads import RAY, authenticate, head, is_listening, node
-from tests.actors.leftovers import processes, wait_for
+from tests import monitoring
 from tests.cli.command import ROOT, run_alone
+from tests.heads import RAY, authenticate, head, is_listening, node
+from tests.leftovers import processes, wait_for
 
 JOINS = """
 import ray

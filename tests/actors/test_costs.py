@@ -3,8 +3,8 @@
 import pytest
 
 from rayrdma import After, Costs, Crash, Experiment, RunConfig, ScalingConfig, make_topology
-from rayrdma.actors.laboratory.coordinator import Coordinator
-from rayrdma.actors.laboratory.ledger import Ledger, count_costs
+from rayrdma.actors.coordinator import Coordinator
+from rayrdma.actors.ledger import Ledger, count_costs
 from tests.laboratory.costs import count_by_hand, unsigned
 
 live = pytest.mark.live, pytest.mark.slow, pytest.mark.usefixtures("on_ray")

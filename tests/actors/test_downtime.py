@@ -3,12 +3,12 @@
 import pytest
 
 from rayrdma import Crash, Down, Experiment, Links, RunConfig, ScalingConfig
-from rayrdma.actors.laboratory.tracing.merge import merge_trace
+from rayrdma.actors.tracing.merge import merge_trace
 from rayrdma.events import CameUp, Delivered, LeaderChanged, Lost, Responded, Restarted, Sent, WentDown
 from rayrdma.laboratory.faults.parsing import parse_crashes
 from rayrdma.protocols.dissemination import Decision as Word
-from tests.actors.laboratory.hosts import observed
-from tests.actors.laboratory.timed import LAYOUTS, kinds, timed
+from tests.actors.hosts import observed
+from tests.actors.timed import LAYOUTS, kinds, timed
 
 layouts = pytest.mark.parametrize("groups", LAYOUTS.values(), ids=LAYOUTS)
 

@@ -21,11 +21,11 @@ from rayrdma import (
     ScalingConfig,
     everyone,
 )
-from rayrdma.actors.laboratory.coordinator import Coordinator
-from rayrdma.actors.process.omega import is_process_dead, is_process_running
+from rayrdma.actors.coordinator import Coordinator
 from rayrdma.laboratory.results.result import Cause
 from rayrdma.model.errors import ProtocolError
-from tests.actors.leftovers import wait_for
+from rayrdma.system.process.omega import is_process_dead, is_process_running
+from tests.leftovers import wait_for
 
 pytestmark = [pytest.mark.live, pytest.mark.slow, pytest.mark.usefixtures("on_ray")]
 
@@ -82,7 +82,7 @@ def test_a_planned_kill_destroys_no_message_that_waits_for_a_stopped_receiver(mo
             self.process.decide(value)
 
     # Messages use Ray only between nodes.
-    monkeypatch.setattr("rayrdma.actors.laboratory.coordinator.replace", lambda wiring, tcp: replace(wiring, tcp=True))
+    monkeypatch.setattr("rayrdma.actors.coordinator.replace", lambda wiring, tcp: replace(wiring, tcp=True))
     faults = [Crash(process=0, at=After("send", 3)), Pause(1, 0, 5)]
     config = RunConfig("ray", "ray-channel", timeout=20)
     result = Experiment(Counting, scaling=ScalingConfig(2), run=config, faults=faults).run()

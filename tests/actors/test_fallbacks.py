@@ -10,7 +10,7 @@ import pytest
 
 pytestmark = [pytest.mark.live, pytest.mark.slow, pytest.mark.timeout(400)]
 
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[2]
 RUN = "run", "protected-memory-paxos", "--processes", "2", "--engine", "ray", "--json"
 ULIMIT_64 = ["prlimit", "--memlock=65536", *["setpriv", "--bounding-set", "-ipc_lock"] * (os.getuid() == 0)]
 REMEDY = "check the devices with rayrdma doctor, or use --transport tcp"
@@ -42,7 +42,7 @@ def rayrdma(private, tmp_path):
     def run(*arguments, card=None, by=()):
         variables = {"PYTHONPATH": f"{tmp_path}:{ROOT}", "CARD": card or ""}
         if card is not None:
-            program = "import tests.actors.laboratory.bad_cards" + ("" if by else ENOUGH_LOCKED_MEMORY)
+            program = "import tests.actors.bad_cards" + ("" if by else ENOUGH_LOCKED_MEMORY)
             (tmp_path / "pyverbs.py").write_text(program)
         command = [*by, sys.executable, "-m", "rayrdma", *arguments]
         return subprocess.run(command, env=os.environ | variables, cwd=tmp_path, capture_output=True, text=True)

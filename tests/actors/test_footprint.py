@@ -10,10 +10,10 @@ import pytest
 import ray
 
 from rayrdma import Crash, Experiment, Pause, Protocol, RunConfig, ScalingConfig, make_topology
-from rayrdma.actors.laboratory import footprint, participant_actor
-from rayrdma.actors.laboratory.coordinator import Coordinator
-from rayrdma.actors.laboratory.participant_actor import Usage
-from rayrdma.clusters.capacity import NotEnoughMemory
+from rayrdma.actors import footprint, participant_actor
+from rayrdma.actors.coordinator import Coordinator
+from rayrdma.actors.participant_actor import Usage
+from rayrdma.system.capacity import NotEnoughMemory
 
 
 class Hoard(Protocol):

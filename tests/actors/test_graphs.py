@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rayrdma.actors.laboratory.coordinator import Coordinator
+from rayrdma.actors.coordinator import Coordinator
 from rayrdma.clusters.topology import Topology, make_topology
 from rayrdma.laboratory.checks.registry import check
 from rayrdma.laboratory.experiment import Experiment, RunConfig, ScalingConfig

@@ -6,7 +6,7 @@ import itertools
 
 import pytest
 
-from rayrdma.actors.laboratory.coordinator import Coordinator
+from rayrdma.actors.coordinator import Coordinator
 from rayrdma.laboratory.checks.observation import Holdup
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.regions import Value

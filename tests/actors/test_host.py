@@ -26,16 +26,16 @@ from rayrdma import (
     Restart,
     everyone,
 )
-from rayrdma.actors.laboratory.host import backlog, channel, hosted_process, router
-from rayrdma.actors.laboratory.host.channel import Bundle, Parcel
+from rayrdma.actors.host import backlog, channel, hosted_process, router
+from rayrdma.actors.host.channel import Bundle, Parcel
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.laboratory.simulator.engine import simulate
 from rayrdma.model.regions import ENCODE
 from rayrdma.protocols.dissemination import Decision as Word
 from rayrdma.transports import links
-from tests.actors.laboratory.hosts import await_finish, decisions, hosts_of, run_round
-from tests.actors.leftovers import wait_for
+from tests.actors.hosts import await_finish, decisions, hosts_of, run_round
 from tests.laboratory.simulator.test_first_step import wake_a_child_after_a_restart
+from tests.leftovers import wait_for
 from tests.protocols.graphs.runs import ring
 
 HALVES = [0, 1], [2, 3]

@@ -8,7 +8,7 @@ import threading
 
 import pytest
 
-from rayrdma.actors.laboratory.coordinator import Coordinator
+from rayrdma.actors.coordinator import Coordinator
 from rayrdma.laboratory.checks.observation import Holdup, Observation
 from rayrdma.laboratory.checks.registry import check
 from rayrdma.laboratory.experiment import Experiment, RunConfig
@@ -18,7 +18,7 @@ from rayrdma.model.errors import UsageError
 from rayrdma.model.outcomes import NAK
 from rayrdma.model.trace import Responded
 from rayrdma.protocols.protected_memory_paxos import ProtectedMemoryPaxos
-from tests.actors.leftovers import wait_for
+from tests.leftovers import wait_for
 
 pytestmark = pytest.mark.live
 

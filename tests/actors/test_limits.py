@@ -66,16 +66,16 @@ from functools import partial
 
 import cloudpickle
 
-from rayrdma.actors.replicated.code.bundle import bundle_class
-from rayrdma.actors.replicated.primitives.collections import Entries
-from rayrdma.actors.replicated.api.joined import Joined
-from rayrdma.actors.replicated.replica.runner import LocalReplica
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.actors.replicated.node.segments import MachineShare
-from rayrdma.actors.replicated.spec.limits import NO_LIMIT, shape_for
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
+from rayrdma.framework.code.bundle import bundle_class
+from rayrdma.framework.primitives.collections import Entries
+from rayrdma.framework.api.joined import Joined
+from rayrdma.framework.replica.runner import LocalReplica
+from rayrdma.framework.node.log_directory import LogDirectory
+from rayrdma.framework.node.segments import MachineShare
+from rayrdma.framework.spec.limits import NO_LIMIT, shape_for
+from rayrdma.framework.spec.actor_spec import ActorSpec
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.entries import MemorySet
+from rayrdma.framework.core.consensus.entries import MemorySet
 
 folder, memories = LogDirectory("full"), (0, 1, 2)
 folder.create(shape_for(NO_LIMIT), 2, os.getpid())
@@ -109,7 +109,7 @@ for replica in replicas:
 
 
 SNAPSHOTS = """
-from rayrdma.replication.consensus.entries import Chunk, snapshot_region
+from rayrdma.framework.core.consensus.entries import Chunk, snapshot_region
 from rayrdma.transports.shm.files import FileEndpoint
 
 store.update({"small": 1})

@@ -6,12 +6,12 @@ from unittest import mock
 import pytest
 
 from rayrdma import After, Crash, Experiment, Links, Partition, Pause, Protocol, RunConfig, ScalingConfig
-from rayrdma.actors.laboratory.host import channel
+from rayrdma.actors.host import channel
 from rayrdma.events import Delivered, LeaderChanged, Lost, Sent, TookEffect
 from rayrdma.laboratory.link_model import LinkModel
 from rayrdma.protocols.dissemination import Decision as Word
-from tests.actors.laboratory.hosts import observed
-from tests.actors.laboratory.timed import LAYOUTS, kinds, timed
+from tests.actors.hosts import observed
+from tests.actors.timed import LAYOUTS, kinds, timed
 from tests.protocols.graphs.runs import ring
 
 layouts = pytest.mark.parametrize("groups", LAYOUTS.values(), ids=LAYOUTS)

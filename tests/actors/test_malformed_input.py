@@ -12,8 +12,8 @@ import zmq
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from rayrdma.actors.laboratory.host.channel import Bundle, HostChannel, Parcel
-from rayrdma.actors.laboratory.host.detector import HostBoard
+from rayrdma.actors.host.channel import Bundle, HostChannel, Parcel
+from rayrdma.actors.host.detector import HostBoard
 from rayrdma.model.operations import COMPARE_AND_SWAP, READ, READ_RANGE, READ_REGION, WRITE
 from rayrdma.model.permissions import everyone, exclusive_write_to_caller, exclusive_writer
 from rayrdma.model.regions import ENCODE, Region

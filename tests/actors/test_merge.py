@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from rayrdma import After, Crash, Experiment, RunConfig
-from rayrdma.actors.laboratory.tracing import merge
+from rayrdma.actors.tracing import merge
 from rayrdma.events import Crashed, Delivered, TookEffect
 from rayrdma.laboratory.checks.registry import check
 from rayrdma.laboratory.simulator.engine import simulate

@@ -3,9 +3,9 @@
 import pytest
 
 from rayrdma import Protocol
-from rayrdma.actors.laboratory.ledger import Ledger
-from rayrdma.actors.laboratory.observing import RoundRecord, observe
-from rayrdma.actors.laboratory.reports import InstanceReport, TimedDecision
+from rayrdma.actors.ledger import Ledger
+from rayrdma.actors.observing import RoundRecord, observe
+from rayrdma.actors.reports import InstanceReport, TimedDecision
 from rayrdma.laboratory.checks.observation import Holdup
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.trace import Decided

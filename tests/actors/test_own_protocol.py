@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import rayrdma
-from rayrdma.actors.laboratory.by_value import dump, load
+from rayrdma.actors.by_value import dump, load
 from rayrdma.laboratory.experiment import Experiment, RunConfig, ScalingConfig
 from rayrdma.model.errors import UsageError
 from rayrdma.protocols import ProtectedMemoryPaxos

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import ray
 
-from rayrdma.actors.laboratory.coordinator import Coordinator
+from rayrdma.actors.coordinator import Coordinator
 from rayrdma.laboratory.experiment import Experiment, RunConfig
 from rayrdma.laboratory.faults.plan import MachineCrash, Partition
 from rayrdma.model.errors import UsageError

@@ -13,9 +13,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from rayrdma.actors.laboratory import participant_actor, participants
-from rayrdma.actors.laboratory.participants import Participant, Participants
-from rayrdma.actors.laboratory.wiring import Wiring
+from rayrdma.actors import participant_actor, participants
+from rayrdma.actors.participants import Participant, Participants
+from rayrdma.actors.wiring import Wiring
 from rayrdma.cli import main
 from rayrdma.laboratory.experiment import Experiment
 

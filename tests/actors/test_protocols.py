@@ -10,7 +10,7 @@ from collections import Counter
 
 import pytest
 
-from rayrdma.actors.laboratory.coordinator import Coordinator
+from rayrdma.actors.coordinator import Coordinator
 from rayrdma.laboratory.checks.registry import check
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.protocol import Protocol

@@ -9,11 +9,11 @@ import pytest
 import ray
 from ray.util.client import ray as client
 
-from rayrdma.actors.laboratory import footprint, node_monitor
-from rayrdma.clusters.capacity import NotEnoughMemory
-from tests.actors.laboratory.test_footprint import require_ram
-from tests.actors.replicated.directory.test_ray_client import client_server
+from rayrdma.actors import footprint, node_monitor
+from rayrdma.system.capacity import NotEnoughMemory
+from tests.actors.test_footprint import require_ram
 from tests.cli.command import run_alone
+from tests.framework.directory.test_ray_client import client_server
 
 
 @pytest.mark.slow

@@ -9,12 +9,12 @@ from types import SimpleNamespace
 import pytest
 from ray.exceptions import OutOfMemoryError, RayTaskError, WorkerCrashedError
 
-from rayrdma.actors.laboratory import ray_tasks
-from rayrdma.actors.laboratory.ray_tasks import MAX_FAILED_STARTS, MAX_RUNS, WITHDRAWN, RetryingTasks
-from rayrdma.actors.laboratory.ray_workers import RayWorkers
+from rayrdma.actors import ray_tasks
+from rayrdma.actors.ray_tasks import MAX_FAILED_STARTS, MAX_RUNS, WITHDRAWN, RetryingTasks
+from rayrdma.actors.ray_workers import RayWorkers
 from rayrdma.laboratory.studies.sweep import pools
 from rayrdma.model.errors import EnvironmentProblem, UsageError
-from tests.actors.leftovers import wait_for
+from tests.leftovers import wait_for
 
 TIMEOUT_S = 30
 

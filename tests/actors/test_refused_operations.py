@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 from rich.console import Console
 
-from rayrdma.actors.laboratory.host.process_group import ProcessGroup
-from rayrdma.actors.laboratory.observing import RoundRecord, observe
-from rayrdma.actors.laboratory.reports import InstanceReport, TimedDecision
-from rayrdma.actors.laboratory.wiring import Wiring
+from rayrdma.actors.host.process_group import ProcessGroup
+from rayrdma.actors.observing import RoundRecord, observe
+from rayrdma.actors.reports import InstanceReport, TimedDecision
+from rayrdma.actors.wiring import Wiring
 from rayrdma.laboratory.faults.byzantine import BEHAVIOURS
 from rayrdma.laboratory.faults.plan import Byzantine
 from rayrdma.laboratory.inputs.scenario import Scenario

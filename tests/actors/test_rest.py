@@ -7,14 +7,14 @@ from unittest.mock import Mock
 
 import pytest
 
-from rayrdma.actors.laboratory import stalls
-from rayrdma.actors.laboratory.rest import RestDetector, Wave
-from rayrdma.actors.laboratory.stalls import StallDetector
-from rayrdma.actors.process import live_process
+from rayrdma.actors import stalls
+from rayrdma.actors.rest import RestDetector, Wave
+from rayrdma.actors.stalls import StallDetector
 from rayrdma.protocols.dissemination import Decision as Word
-from tests.actors.laboratory.hosts import hosts_of
-from tests.actors.laboratory.test_host import scenario_of
-from tests.actors.leftovers import wait_for
+from rayrdma.system.process import live_process
+from tests.actors.hosts import hosts_of
+from tests.actors.test_host import scenario_of
+from tests.leftovers import wait_for
 
 
 class Round:
@@ -110,7 +110,7 @@ def test_a_watcher_that_has_not_seen_the_last_write_is_not_at_rest(monkeypatch):
 
     # The next poll of the watcher is a minute away.
     monkeypatch.setattr(live_process, "MAX_POLL_INTERVAL_S", 60)
-    monkeypatch.setattr("rayrdma.actors.laboratory.host.process_group.MIN_POLL_INTERVAL_S", 60)
+    monkeypatch.setattr("rayrdma.actors.host.process_group.MIN_POLL_INTERVAL_S", 60)
     with running(open_or_watch) as round:
         assert not round.rests_soon()
 

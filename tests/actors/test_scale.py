@@ -11,21 +11,21 @@ from unittest.mock import Mock
 import pytest
 
 from rayrdma import Crash, Partition, make_topology
-from rayrdma.actors.laboratory.host import connections
-from rayrdma.actors.laboratory.host.agenda import Agenda
-from rayrdma.actors.laboratory.host.channel import HostChannel, Parcel
-from rayrdma.actors.laboratory.host.hosted_process import HostedProcess
-from rayrdma.actors.laboratory.open_files import reserve_files
-from rayrdma.actors.laboratory.reports import Known
-from rayrdma.actors.process.live_process import MAX_POLL_INTERVAL_S
+from rayrdma.actors.host import connections
+from rayrdma.actors.host.agenda import Agenda
+from rayrdma.actors.host.channel import HostChannel, Parcel
+from rayrdma.actors.host.hosted_process import HostedProcess
+from rayrdma.actors.open_files import reserve_files
+from rayrdma.actors.reports import Known
 from rayrdma.laboratory.faults.network import Network
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.outcomes import NAK
+from rayrdma.system.process.live_process import MAX_POLL_INTERVAL_S
 from rayrdma.transports.links import HIGH_WATER_MARK, Outbox
 from rayrdma.transports.tcp import TCP
-from tests.actors.laboratory.hosts import decisions, hosts_of, run_round
-from tests.actors.laboratory.test_host import Word, scenario_of
-from tests.actors.leftovers import wait_for
+from tests.actors.hosts import decisions, hosts_of, run_round
+from tests.actors.test_host import Word, scenario_of
+from tests.leftovers import wait_for
 
 
 def on_ring(code, n, **options):

@@ -12,7 +12,7 @@ from rayrdma.laboratory.simulator.kernel import Kernel
 from rayrdma.laboratory.simulator.schedule import Constant
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Value
-from tests.actors.laboratory.hosts import decisions
+from tests.actors.hosts import decisions
 
 
 class Listening(Protocol):

@@ -14,14 +14,14 @@ import numpy as np
 import pytest
 import ray
 
-from rayrdma.actors.laboratory.shards import shards_on_ray, spread
+from rayrdma.actors.shards import shards_on_ray, spread
 from rayrdma.clusters.topology import make_topology
 from rayrdma.laboratory.simulator.batch.population import Population
 from rayrdma.laboratory.simulator.batch.rounds import LocalShards, run_rounds
 from rayrdma.laboratory.simulator.batch.shard import COMMON, Setting
 from rayrdma.laboratory.studies.scale.run import ScaleConfig, run_scale
-from tests.actors.leftovers import actors, processes, wait_for, wait_until_gone
 from tests.cli.command import start
+from tests.leftovers import actors, processes, wait_for, wait_until_gone
 
 pytestmark = pytest.mark.live
 

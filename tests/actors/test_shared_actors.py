@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import ray
 
-from rayrdma.actors.laboratory.coordinator import Coordinator
+from rayrdma.actors.coordinator import Coordinator
 from rayrdma.laboratory.checks.registry import check
 from rayrdma.laboratory.faults.plan import After, Crash, Pause
 from rayrdma.laboratory.inputs.scenario import Scenario

@@ -8,7 +8,7 @@ import pytest
 from ray.experimental.internal_kv import _internal_kv_list
 
 from rayrdma import Sweep
-from rayrdma.actors.laboratory.ray_tasks import KV_NAMESPACE
+from rayrdma.actors.ray_tasks import KV_NAMESPACE
 from rayrdma.laboratory.studies.sweep import api, page
 from rayrdma.laboratory.studies.sweep.pools import local_pool
 from tests.laboratory.studies.sweep import measured, protocols

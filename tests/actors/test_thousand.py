@@ -22,7 +22,7 @@ from rayrdma import (
     ScalingConfig,
     make_topology,
 )
-from rayrdma.actors.laboratory.coordinator import Coordinator
+from rayrdma.actors.coordinator import Coordinator
 from rayrdma.model.errors import NotGivingWay
 from rayrdma.protocols import MMPaxosLinear
 from tests.cli.command import Command

@@ -6,17 +6,17 @@ from pathlib import Path
 import pytest
 
 from rayrdma import Crash, Experiment, Pause, Protocol, RunConfig, ScalingConfig
-from rayrdma.actors.laboratory import clocks
-from rayrdma.actors.laboratory.host import agenda
-from rayrdma.actors.laboratory.tracing import notebook
+from rayrdma.actors import clocks
+from rayrdma.actors.host import agenda
+from rayrdma.actors.tracing import notebook
 from rayrdma.events import Sent
 from rayrdma.laboratory.inputs import event_limit
 from rayrdma.laboratory.results.result import Cause
 from rayrdma.laboratory.results.verdict import judge
 from rayrdma.model.trace import encode_trace
 from rayrdma.protocols.dissemination import Decision as Word
-from tests.actors.laboratory.hosts import observed
-from tests.actors.laboratory.timed import LAYOUTS, kinds, timed
+from tests.actors.hosts import observed
+from tests.actors.timed import LAYOUTS, kinds, timed
 
 layouts = pytest.mark.parametrize("groups", LAYOUTS.values(), ids=LAYOUTS)
 

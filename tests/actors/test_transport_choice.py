@@ -5,8 +5,8 @@ from collections import defaultdict
 
 import pytest
 
-from rayrdma.actors.laboratory.route_probe import Route, RouteProbe, Site, survey
-from rayrdma.actors.laboratory.transport_choice import TransportChooser, describe_fallbacks
+from rayrdma.actors.route_probe import Route, RouteProbe, Site, survey
+from rayrdma.actors.transport_choice import TransportChooser, describe_fallbacks
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 
 HERE = "here"

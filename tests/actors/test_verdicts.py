@@ -23,7 +23,7 @@ from rayrdma import (
     everyone,
     make_topology,
 )
-from rayrdma.actors.laboratory.coordinator import Coordinator
+from rayrdma.actors.coordinator import Coordinator
 from rayrdma.events import Crashed, Paused, Resumed
 from rayrdma.laboratory.checks.registry import run_checks
 from rayrdma.protocols import NAMED

@@ -6,7 +6,7 @@ above only generously, or by the best of many attempts.
 
 from dataclasses import replace
 
-from tests.actors.laboratory.test_host import scenario_of
+from tests.actors.test_host import scenario_of
 
 LAYOUTS = {"one host": ([0, 1, 2],), "a host each": ([0], [1], [2])}
 

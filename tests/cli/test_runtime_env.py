@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.actors.replicated.directory import recovery
 from rayrdma.cli import main
 from rayrdma.cli.runtime_env import read_runtime_env
+from rayrdma.framework.directory import recovery
 from rayrdma.model.errors import UsageError
 
 
@@ -49,9 +49,9 @@ def test_resume_reads_the_storage_with_the_variables_of_the_file(tmp_path, monke
     file = tmp_path / "env.yaml"
     file.write_text("env_vars: {BUCKET_KEY: '${VAULT}/key'}")
     monkeypatch.setenv("VAULT", "vault")
-    monkeypatch.setattr("rayrdma.storage.paths.list_actor_paths", recording("list", ["shop"]))
-    monkeypatch.setattr("rayrdma.actors.ray_support.cluster.ray_session", recording("connect", nullcontext()))
-    monkeypatch.setattr("rayrdma.actors.ray_support.nodes.addresses", lambda: ["node"])
+    monkeypatch.setattr("rayrdma.framework.storage.paths.list_actor_paths", recording("list", ["shop"]))
+    monkeypatch.setattr("rayrdma.system.ray_support.cluster.ray_session", recording("connect", nullcontext()))
+    monkeypatch.setattr("rayrdma.system.ray_support.nodes.addresses", lambda: ["node"])
     monkeypatch.setattr(recovery, "restore_all", recording("restore", []))
     assert main(["resume", str(tmp_path), "--runtime-env", str(file)]) == 0
     assert seen == {"list": "vault/key", "connect": None, "restore": "vault/key"}

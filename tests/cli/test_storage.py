@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.actors.replicated.persistence.test_storing import begin, sell, spec_of
 from tests.cli.command import Command
+from tests.framework.persistence.test_storing import begin, sell, spec_of
 
 
 @pytest.fixture

@@ -18,12 +18,12 @@ from typing import Any
 import networkx as nx
 import pytest
 
-from rayrdma.actors.process.sweeper import PIDFD_OPEN
 from rayrdma.clusters import isolation, solver
 from rayrdma.clusters.exact import largest_blocking_set
 from rayrdma.clusters.isolation import WorkerCrashed, call_isolated
 from rayrdma.clusters.tolerance import CERTIFIED, EXACT, analyse, hbo_tolerance, partition_bound
 from rayrdma.clusters.topology import Topology, make_topology
+from rayrdma.system.process.sweeper import PIDFD_OPEN
 
 pytestmark = pytest.mark.live
 

@@ -11,9 +11,10 @@ import networkx as nx
 import numpy as np
 import pytest
 
-from rayrdma.clusters import capacity, generators
+from rayrdma.clusters import generators
 from rayrdma.clusters.topology import TOPOLOGIES, Topology, make_topology
 from rayrdma.model.errors import UsageError
+from rayrdma.system import capacity
 
 from .zoo import ZOO
 

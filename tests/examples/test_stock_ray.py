@@ -7,9 +7,8 @@ from pathlib import Path
 import pytest
 
 from rayrdma.laboratory.bench.ports import free_port
-from tests import commands
-from tests.actors import heads
-from tests.actors.leftovers import wait_for
+from tests import commands, heads
+from tests.leftovers import wait_for
 from tests.readme import readme_sweep
 
 pytestmark = [pytest.mark.live, pytest.mark.stock, pytest.mark.timeout(900)]

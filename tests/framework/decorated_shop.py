@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import rayrdma
-from tests.actors import shop
+from tests.framework import shop
 
 
 @rayrdma.replicated

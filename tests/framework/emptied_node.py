@@ -14,11 +14,11 @@ import ray
 from ray.cluster_utils import Cluster
 
 import rayrdma
-from rayrdma.actors.ray_support.cluster import _minimal_ray
-from rayrdma.actors.ray_support.fork_server import ForkServer
-from rayrdma.actors.ray_support.nodes import NAMESPACE, actor_names, addresses, this_node_id
-from tests.actors.leftovers import SHARED_MEMORY, wait_for
-from tests.actors.replicated.hosting.test_manager_recovery import shop_in
+from rayrdma.system.ray_support.cluster import _minimal_ray
+from rayrdma.system.ray_support.fork_server import ForkServer
+from rayrdma.system.ray_support.nodes import NAMESPACE, actor_names, addresses, this_node_id
+from tests.framework.hosting.test_manager_recovery import shop_in
+from tests.leftovers import SHARED_MEMORY, wait_for
 
 
 def empty(shop: Any, nodes: Iterable[str]) -> None:

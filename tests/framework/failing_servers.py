@@ -12,13 +12,13 @@ from unittest.mock import Mock
 import ray
 
 import rayrdma
-from rayrdma.actors.ray_support.nodes import actors_of
-from rayrdma.actors.replicated.spec.status import Failure
+from rayrdma.framework.spec.status import Failure
+from rayrdma.system.ray_support.nodes import actors_of
 from rayrdma.transports.tcp import ACCEPT_JOB
-from tests.actors.emptied_node import run_on_three_nodes
-from tests.actors.leftovers import wait_for
-from tests.actors.replicated.hosting.test_manager_recovery import shop_in
-from tests.actors.shop import Shop
+from tests.framework.emptied_node import run_on_three_nodes
+from tests.framework.hosting.test_manager_recovery import shop_in
+from tests.framework.shop import Shop
+from tests.leftovers import wait_for
 
 
 def break_server(host: Any) -> int:

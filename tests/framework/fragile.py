@@ -6,7 +6,7 @@ import os
 from dataclasses import dataclass
 from typing import Any
 
-from rayrdma.replication.state_machine.context import in_replicated_method
+from rayrdma.framework.core.state_machine.context import in_replicated_method
 
 UNREADABLE_IN = "RAYRDMA_TEST_UNREADABLE_IN"
 """The environment variable with the pid of that process."""

@@ -17,11 +17,11 @@ from typing import Any
 import pytest
 
 import rayrdma
-from rayrdma.actors.ray_support.cluster import ray_session
-from rayrdma.actors.ray_support.nodes import actor_names
-from rayrdma.actors.replicated.spec.status import NOT_PARTICIPATING
-from tests.actors.leftovers import SHARED_MEMORY, wait_for
-from tests.actors.replicated.hosting.test_manager_recovery import failures, remove_shared_memory, shop_in
+from rayrdma.framework.spec.status import NOT_PARTICIPATING
+from rayrdma.system.ray_support.cluster import ray_session
+from rayrdma.system.ray_support.nodes import actor_names
+from tests.framework.hosting.test_manager_recovery import failures, remove_shared_memory, shop_in
+from tests.leftovers import SHARED_MEMORY, wait_for
 
 MAX_FILE_SYSTEM_BYTES = 128 << 20
 

@@ -20,13 +20,13 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.ray_support.cluster import ray_session
-from rayrdma.actors.replicated.caller import call_router
-from rayrdma.actors.replicated.common.background_failures import failures
-from rayrdma.actors.replicated.directory.create import leave_pool
+from rayrdma.framework.caller import call_router
+from rayrdma.framework.common.background_failures import failures
+from rayrdma.framework.directory.create import leave_pool
 from rayrdma.model.errors import UsageError
-from tests.actors.leftovers import PATIENCE, wait_for
+from rayrdma.system.ray_support.cluster import ray_session
 from tests.firewall import put_behind_firewall
+from tests.leftovers import PATIENCE, wait_for
 
 Steps = Iterator[None]
 FEATURES: list[Callable[[Scene], Steps]] = []
@@ -329,7 +329,7 @@ def across_rays(storage_path: str) -> dict[str, str]:
 
 
 if __name__ == "__main__":
-    from tests.actors import handle_features  # the replicas import the classes by this name
+    from tests.framework import handle_features  # the replicas import the classes by this name
 
     for name, error in (failed := handle_features.across_rays(sys.argv[1])).items():
         print(name, error, file=sys.stderr)

@@ -3,7 +3,7 @@
 import threading
 
 import rayrdma
-from tests.actors.shop import Shop
+from tests.framework.shop import Shop
 
 door = threading.Lock()
 

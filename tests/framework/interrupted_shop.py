@@ -3,7 +3,7 @@
 import threading
 from collections.abc import Callable
 
-from tests.actors.shop import Shop
+from tests.framework.shop import Shop
 
 pending: list[Callable[[], BaseException] | None] = []
 """An interrupt here is raised once, by the next `sell_two` on the main thread. None spares one execution."""

@@ -13,13 +13,13 @@ from typing import Any
 import msgspec
 import pytest
 
-from rayrdma.actors.replicated.caller.sessions.blocking import result
-from rayrdma.replication.consensus.entries import Batch, Command, MemorySet
-from rayrdma.replication.consensus.serving import ClientRequest, ReadCall, Redirect, Response
-from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused, Sessions
-from rayrdma.replication.consensus.waits import WaitCall
-from rayrdma.replication.serde.calls import pack
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.caller.sessions.blocking import result
+from rayrdma.framework.core.consensus.entries import Batch, Command, MemorySet
+from rayrdma.framework.core.consensus.serving import ClientRequest, ReadCall, Redirect, Response
+from rayrdma.framework.core.consensus.sessions import AskAgain, RequestRefused, Sessions
+from rayrdma.framework.core.consensus.waits import WaitCall
+from rayrdma.framework.core.serde.calls import pack
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
 from rayrdma.transports.local_socket import LocalSocket, LocalSocketClient
 
 _decode = msgspec.msgpack.Decoder(ClientRequest).decode

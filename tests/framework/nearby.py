@@ -15,15 +15,15 @@ from typing import Any
 
 import pytest
 
-from rayrdma.actors.replicated.api.decorator import ReplicatedClass, replicated
-from rayrdma.actors.replicated.primitives import base
-from rayrdma.actors.replicated.spec.arguments import pack_checked_arguments
-from rayrdma.replication.consensus.entries import Command
-from rayrdma.replication.consensus.interface import READ_MOMENT, Moment
-from rayrdma.replication.consensus.waits import WaitCall, digest_of
-from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.serde.references import noting_pending
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.api.decorator import ReplicatedClass, replicated
+from rayrdma.framework.core.consensus.entries import Command
+from rayrdma.framework.core.consensus.interface import READ_MOMENT, Moment
+from rayrdma.framework.core.consensus.waits import WaitCall, digest_of
+from rayrdma.framework.core.serde.calls import pack, unpack
+from rayrdma.framework.core.serde.references import noting_pending
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.primitives import base
+from rayrdma.framework.spec.arguments import pack_checked_arguments
 
 
 class Nearby:

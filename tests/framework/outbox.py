@@ -2,12 +2,11 @@
 
 from msgspec.msgpack import decode
 
-from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.entries import MemorySet, Open
-from rayrdma.replication.executor.factory import create_sessions
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.atomic import AtomicMachine
-from rayrdma.replication.state_machine.outbox_records import (
+from rayrdma.framework.core.consensus.entries import MemorySet, Open
+from rayrdma.framework.core.executor.factory import create_sessions
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.atomic import AtomicMachine
+from rayrdma.framework.core.state_machine.outbox_records import (
     ITSELF,
     OUTBOX_PREFIX,
     Collect,
@@ -16,7 +15,8 @@ from rayrdma.replication.state_machine.outbox_records import (
     Receipt,
     Receive,
 )
-from tests.replication.pool_members import ROOMY, SECOND, Led
+from rayrdma.model.regions import ENCODE
+from tests.framework.core.pool_members import ROOMY, SECOND, Led
 
 
 class Alone(Led):

@@ -8,8 +8,8 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.ray_support.cluster import OBJECT_STORE_BYTES, ray_session
-from rayrdma.replication.consensus.interface import StateTooLarge
+from rayrdma.framework.core.consensus.interface import StateTooLarge
+from rayrdma.system.ray_support.cluster import OBJECT_STORE_BYTES, ray_session
 from rayrdma.transports.shared_space import space_in
 
 MB = 1 << 20

@@ -10,10 +10,10 @@ import ray
 from ray.exceptions import ActorDiedError, GetTimeoutError
 
 import rayrdma
+from rayrdma.framework.core.executor.auditor import Auditor
+from rayrdma.framework.core.executor.executor import Executor
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.executor.auditor import Auditor
-from rayrdma.replication.executor.executor import Executor
-from tests.replication.state_machine.test_rollback_results import Members
+from tests.framework.core.state_machine.test_rollback_results import Members
 from tests.simulation.actors import simulated
 
 pytestmark = pytest.mark.world

@@ -54,7 +54,7 @@ REST = [
     "tests/transports/parity",
     *(f"--ignore={file}" for file in (*RAY, *RACES, "tests/transports/verbs/on_ray")),
 ]
-_ACTORS = "tests/actors/replicated"
+_ACTORS = "tests/framework"
 ACTOR_PARTS = {
     "subset": [
         *("-p", "tests.transports.verbs.on_ray.everywhere", "tests/transports/verbs/on_ray/test_features.py"),

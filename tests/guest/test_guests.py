@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.actors.leftovers import wait_until_gone
 from tests.cli.command import heed_interrupts
 from tests.guest import run
 from tests.guest.run import CHECKOUT
+from tests.leftovers import wait_until_gone
 
 pytestmark = pytest.mark.guests
 

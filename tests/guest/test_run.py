@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.actors.leftovers import runs, wait_for
 from tests.guest import GuestError
 from tests.guest.machine import Machine
 from tests.guest.run import Answers, Guest, TimeLimit
+from tests.leftovers import runs, wait_for
 
 
 def shell(before: str = r"printf '\0status 0\n'; exec bash") -> Machine:

@@ -23,9 +23,9 @@ from pathlib import Path
 import ray
 
 import rayrdma
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
+from rayrdma.framework.node.log_directory import LogDirectory
+from tests.framework.storage.slow_proxy import slow_proxy
 from tests.ray_home import use_ray_home
-from tests.storage.slow_proxy import slow_proxy
 
 CALLERS, BURST, BURSTS, MEASURE_S = 100, 1_000, 10, 5.0
 MIN_WRITES_PER_S, MAX_BURST_S = 800, 2.0
@@ -143,7 +143,7 @@ def kill(tries):
 @contextmanager
 def slow_bucket(delay_s):
     """Make a bucket with this delay the storage path of this process and its children."""
-    from tests.actors.replicated.persistence.test_bucket import Server  # imported late: the tries do not need pytest
+    from tests.framework.persistence.test_bucket import Server  # imported late: the tries do not need pytest
 
     with tempfile.TemporaryDirectory(prefix="s3-") as data, tempfile.TemporaryDirectory(prefix="r") as logs:
         os.environ |= {"AWS_EC2_METADATA_DISABLED": "true", "RAY_TMPDIR": logs}

@@ -16,7 +16,7 @@ import signal
 import statistics
 import threading
 
-from rayrdma.actors.laboratory.coordinator import Coordinator
+from rayrdma.actors.coordinator import Coordinator
 from rayrdma.laboratory.checks.observation import Observation
 from rayrdma.laboratory.checks.registry import check
 from rayrdma.laboratory.faults.plan import After, Crash
@@ -24,7 +24,7 @@ from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.quorums import majority
 from rayrdma.model.trace import Decided, Delivered, Responded
 from rayrdma.protocols.protected_memory_paxos import ProtectedMemoryPaxos
-from tests.actors.leftovers import wait_for
+from tests.leftovers import wait_for
 
 INPUTS = ("v0", "v1", "v2", "v3", "v4")
 MEMORIES = 3

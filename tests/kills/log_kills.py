@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import random
 
-from rayrdma.actors.laboratory.coordinator import Coordinator
+from rayrdma.actors.coordinator import Coordinator
 from rayrdma.laboratory.results.quantities import percentile
-from tests.replication.killed import IN_FLIGHT, Deaths
+from tests.framework.core.killed import IN_FLIGHT, Deaths
 
 SMALL, LARGE = 8, 512
 """Slots of a ring. In a small one whoever is behind needs snapshots, in a large one the log itself."""

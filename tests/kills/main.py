@@ -3,7 +3,7 @@ with all else that belongs to them, of replicated objects while others call them
 
 ``make kills`` kills some over each transport; for a long run choose what, over which transports, and how many::
 
-    python -m tests.actors.kills --of log --transports shm --leaders 1000
+    python -m tests.kills.main --of log --transports shm --leaders 1000
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ import random
 import time
 from typing import Protocol
 
-from rayrdma.actors.ray_support.cluster import ray_session
-from tests.actors.decision_kills import DecisionKills
-from tests.actors.log_kills import LogKills
-from tests.actors.message_kills import MessageKills, PooledMessageKills
-from tests.actors.object_kills import ObjectKills
-from tests.actors.pool_kills import PoolKills
-from tests.actors.storage_kills import StorageKills
-from tests.actors.upgrade_kills import UpgradeKills
+from rayrdma.system.ray_support.cluster import ray_session
+from tests.kills.decision_kills import DecisionKills
+from tests.kills.log_kills import LogKills
+from tests.kills.message_kills import MessageKills, PooledMessageKills
+from tests.kills.object_kills import ObjectKills
+from tests.kills.pool_kills import PoolKills
+from tests.kills.storage_kills import StorageKills
+from tests.kills.upgrade_kills import UpgradeKills
 from tests.ray_home import use_ray_home
 
 

@@ -5,8 +5,8 @@ import signal
 import time
 
 import rayrdma
-from tests.actors.leftovers import wait_for
-from tests.actors.object_kills import settled
+from tests.kills.object_kills import settled
+from tests.leftovers import wait_for
 
 KILLS, UNDER_WAY = 20, 20
 

@@ -20,11 +20,11 @@ from typing import NamedTuple
 import ray
 
 import rayrdma
-from rayrdma.actors.replicated.api.decorator import Handle
-from rayrdma.actors.replicated.spec.status import ReplicaStatus
+from rayrdma.framework.api.decorator import Handle
+from rayrdma.framework.spec.status import ReplicaStatus
 from rayrdma.laboratory.results.quantities import percentile
 from rayrdma.version import FORMAT
-from tests.actors.leftovers import wait_for
+from tests.leftovers import wait_for
 
 OVER = "over"
 TOGETHER = 10

@@ -16,11 +16,11 @@ from contextlib import suppress
 import ray
 
 import rayrdma
-from rayrdma.actors.replicated.caller.refs.actor_ref import find_running_actor
+from rayrdma.framework.caller.refs.actor_ref import find_running_actor
 from rayrdma.laboratory.results.quantities import percentile
-from tests.actors.bank import Account
-from tests.actors.leftovers import wait_for
-from tests.actors.object_kills import PAUSE, STOPPED, settled
+from tests.framework.bank import Account
+from tests.kills.object_kills import PAUSE, STOPPED, settled
+from tests.leftovers import wait_for
 
 KILLS, OBJECTS, MONEY, AT_ONCE = 20, 1_000, 10, 5
 

@@ -22,10 +22,10 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from rayrdma import Counter, Lock
-from rayrdma.actors.ray_support.cluster import ray_session
 from rayrdma.model.errors import EnvironmentProblem
-from tests.actors.leftovers import MARK, processes, wait_until_gone
-from tests.actors.object_kills import Tally
+from rayrdma.system.ray_support.cluster import ray_session
+from tests.kills.object_kills import Tally
+from tests.leftovers import MARK, processes, wait_until_gone
 from tests.on_ray import temporary_folder
 
 POOLED, COUNTERS = "pooled", 1_000
@@ -48,7 +48,7 @@ class Cluster:
         folder = self._left.enter_context(temporary_folder(self._mark))
         environment = os.environ | {MARK: self._mark, "TMPDIR": str(folder), "RAYRDMA_STORAGE_PATH": str(place)}
         environment.pop("RAY_ADDRESS", None)
-        program = [sys.executable, "-m", "tests.actors.storage_kills", str(counters)]
+        program = [sys.executable, "-m", "tests.kills.storage_kills", str(counters)]
         self._caller = self._left.enter_context(subprocess.Popen(program, env=environment, stdout=subprocess.PIPE))
         assert self._caller.stdout is not None
         self._output = self._caller.stdout

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from tests.actors.kills import KINDS
+from tests.kills.main import KINDS
 from tests.schedules import schedules
 
 pytestmark = pytest.mark.live

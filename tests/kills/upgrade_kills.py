@@ -11,12 +11,12 @@ import time
 import ray
 
 import rayrdma
-from rayrdma.actors.replicated.code.bundle import bundle_class
+from rayrdma.framework.code.bundle import bundle_class
+from rayrdma.framework.core.consensus.interface import UPGRADE
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.interface import UPGRADE
-from tests.actors.leftovers import wait_for
-from tests.actors.object_kills import OVER, call, call_remotely, settled
-from tests.actors.tally_versions import Counts, Pairs
+from tests.framework.tally_versions import Counts, Pairs
+from tests.kills.object_kills import OVER, call, call_remotely, settled
+from tests.leftovers import wait_for
 
 UPGRADES = 10
 """Of one object, each with a kill."""

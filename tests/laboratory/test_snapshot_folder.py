@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.laboratory.snapshot_folder import SnapshotFolder
+from rayrdma.framework.earlier.snapshot_folder import SnapshotFolder
 from rayrdma.model.errors import EnvironmentProblem, NotWritten, UsageError
 from tests.schedules import schedules
 
@@ -91,7 +91,7 @@ def test_a_full_disk_leaves_the_older_ones(two: SnapshotFolder, tmp_path: Path) 
 
 WRITER = """
 import sys
-from rayrdma.laboratory.snapshot_folder import SnapshotFolder
+from rayrdma.framework.earlier.snapshot_folder import SnapshotFolder
 folder = SnapshotFolder(sys.argv[1], "jobs")
 slot = (folder.newest() or (0, b""))[0]
 while True:

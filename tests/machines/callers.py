@@ -19,7 +19,7 @@ from ray.exceptions import RayError, RayTaskError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 import rayrdma
-from tests.actors.leftovers import wait_for
+from tests.leftovers import wait_for
 from tests.machines.hosts import act, tell
 
 OVER = "over"

@@ -18,7 +18,7 @@ from pathlib import Path
 
 import rayrdma
 from rayrdma.version import VERSION
-from tests.actors.leftovers import wait_for
+from tests.leftovers import wait_for
 from tests.machines.callers import OVER
 from tests.machines.hosts import CLUSTER, ENVIRONMENT, MACHINES, NOTICING, machines, on_machines
 from tests.machines.storm import judge
@@ -27,7 +27,7 @@ from tests.ray_home import use_ray_home
 CHECKOUT = Path(__file__).parents[2]
 REDIS = "10.77.0.254"
 BEGINS = "import ray; from tests.machines.callers import *; ray.init(log_to_driver=False, logging_level='error'); "
-VERSIONS = """from rayrdma.actors.replicated.caller.refs.ray_actors import gateways_of
+VERSIONS = """from rayrdma.framework.caller.refs.ray_actors import gateways_of
 print(json.dumps([ray.get(actor.versions.remote())[1] for actor in gateways_of("texts").values()]))"""
 
 

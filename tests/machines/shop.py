@@ -25,9 +25,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from tests.actors.leftovers import wait_for
 from tests.examples.shop.payments import payment_service
 from tests.examples.shop.releases import EXAMPLE, JOB_OPTIONS, PAYMENTS_PORT, Release, read_lines
+from tests.leftovers import wait_for
 from tests.machines.hosts import CLUSTER, ENVIRONMENT, MACHINES, NOTICING, machines, on_machines
 from tests.machines.shop_checks import PAYMENT_S, Loss, Record
 from tests.ray_home import use_ray_home

@@ -18,7 +18,7 @@ import ray
 from shop.models import Cart, Order, Stage
 
 import rayrdma
-from rayrdma.actors.replicated.caller.refs.ray_actors import gateways_of
+from rayrdma.framework.caller.refs.ray_actors import gateways_of
 
 ORDER_INTERVAL_S = 1.0
 POLL_INTERVAL_S = 0.2

@@ -17,9 +17,9 @@ LOSES = """
 import os, sys, time
 import ray
 import rayrdma
-from rayrdma.actors.ray_support.head import head
-from tests.actors.bank import Account
-from tests.actors.leftovers import wait_for
+from rayrdma.system.ray_support.head import head
+from tests.framework.bank import Account
+from tests.leftovers import wait_for
 from tests.machines.callers import on
 from tests.machines.hosts import act, tell
 
@@ -51,7 +51,7 @@ os._exit(0)  # Ray would wait for its head
 AGAIN = """
 import ray
 import rayrdma
-from rayrdma.actors.replicated.api.cluster_status import collect_statuses
+from rayrdma.framework.api.cluster_status import collect_statuses
 from tests.machines.hosts import tell
 
 ray.init(log_to_driver=False, logging_level="error")

@@ -31,7 +31,7 @@ import rayrdma
 from tests.machines.callers import make, on
 from tests.machines.hosts import act, tell
 from rayrdma import Crash, Experiment, Pause, RunConfig, ScalingConfig
-from rayrdma.actors.laboratory.coordinator import Coordinator
+from rayrdma.actors.coordinator import Coordinator
 
 faults = [Pause(process=1, at=0, until=1)]
 run = RunConfig("ray", rounds=1000)
@@ -88,8 +88,8 @@ FULL = """
 import os, shutil
 import ray
 from rayrdma import EnvironmentProblem
-from rayrdma.actors.ray_support.nodes import actor_names
-from tests.actors.leftovers import wait_for
+from rayrdma.system.ray_support.nodes import actor_names
+from tests.leftovers import wait_for
 from tests.machines.callers import make
 from tests.machines.hosts import tell
 
@@ -115,7 +115,7 @@ SCALE = """
 import time
 import ray
 from tests.machines.hosts import act, tell
-from rayrdma.actors.laboratory.shards import ShardActors
+from rayrdma.actors.shards import ShardActors
 from rayrdma.clusters.topology import make_topology
 from rayrdma.laboratory.studies.scale.run import ScaleConfig, run_scale
 
@@ -150,8 +150,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 import ray
 import rayrdma
-from tests.actors.bank import Account
-from tests.actors.leftovers import wait_for
+from tests.framework.bank import Account
+from tests.leftovers import wait_for
 from tests.machines.callers import on
 from tests.machines.hosts import act, tell
 

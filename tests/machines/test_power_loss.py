@@ -12,9 +12,9 @@ from unittest.mock import patch
 
 import pytest
 
-from rayrdma.storage.epochs import claim_epoch
-from rayrdma.storage.files import open_storage_files, run_storage_steps
-from rayrdma.storage.journal_writer import JournalWriter, write_snapshot
+from rayrdma.framework.storage.epochs import claim_epoch
+from rayrdma.framework.storage.files import open_storage_files, run_storage_steps
+from rayrdma.framework.storage.journal_writer import JournalWriter, write_snapshot
 
 pytestmark = [pytest.mark.live, pytest.mark.slow]
 IMAGE_BYTES = 16 << 20

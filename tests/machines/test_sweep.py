@@ -102,8 +102,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 import ray, rayrdma
 from ray.autoscaler.v2.sdk import get_cluster_status
-from rayrdma.actors.laboratory.ray_tasks import NODE_POLL_INTERVAL_S
-from tests.actors.leftovers import wait_for
+from rayrdma.actors.ray_tasks import NODE_POLL_INTERVAL_S
+from tests.leftovers import wait_for
 from tests.machines.hosts import act, tell
 
 folder = Path(sys.argv[1])

@@ -7,7 +7,7 @@ import pytest
 
 import rayrdma
 from rayrdma.cli import main
-from rayrdma.storage import folder
+from rayrdma.framework.storage import folder
 from tests.suites.definitions import PYTHON311
 
 from .depot_files import files_of

@@ -22,9 +22,9 @@ from rayrdma.actors.objects.storing import begin_epoch
 from rayrdma.replication.entries import Command, Open
 from rayrdma.replication.packing import pack
 from rayrdma.transports.storage_places import place_of
-from tests.actors.leftovers import wait_for
-from tests.actors.replicated.persistence.test_storing import log_of, lose
-from tests.actors.relay import Relay
+from tests.leftovers import wait_for
+from tests.framework.persistence.test_storing import log_of, lose
+from tests.framework.relay import Relay
 from tests.released.shop import Shop
 
 SOLD = 40

@@ -5,14 +5,14 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.actors.replicated.persistence.pool_replay import (
+from rayrdma.framework.core.lifecycle.replay import read_stored_batch
+from rayrdma.framework.core.serde.values import load
+from rayrdma.framework.persistence.pool_replay import (
     call_on_stored_pool,
     read_stored_state,
     replay_in_subprocess,
 )
-from rayrdma.replication.lifecycle.replay import read_stored_batch
-from rayrdma.replication.serde.values import load
-from rayrdma.storage.paths import actor_path_of
+from rayrdma.framework.storage.paths import actor_path_of
 
 FILES = Path(__file__).parent / "files" / "5ff93e9" / "dice"
 

@@ -4,7 +4,7 @@ import pytest
 
 import rayrdma
 from rayrdma.cli import main
-from rayrdma.replication.coroutines.frames import code_index
+from rayrdma.framework.core.coroutines.frames import code_index
 
 
 @pytest.mark.python311

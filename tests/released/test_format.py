@@ -16,16 +16,15 @@ import msgspec
 import pytest
 from ray.actor import ActorClass
 
-from rayrdma import now
-from rayrdma.actors import replicated
-from rayrdma.actors.replicated.primitives.base import Primitive
-from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open
-from rayrdma.replication.consensus.interface import Call, Moment
-from rayrdma.replication.consensus.sessions import Opened, Sessions
-from rayrdma.replication.serde.calls import Raised, pack
-from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma import framework, now
+from rayrdma.framework.core.consensus.entries import Batch, Command, MemorySet, Open
+from rayrdma.framework.core.consensus.interface import Call, Moment
+from rayrdma.framework.core.consensus.sessions import Opened, Sessions
+from rayrdma.framework.core.serde.calls import Raised, pack
+from rayrdma.framework.core.serde.digest import digest
+from rayrdma.framework.core.serde.values import load
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.primitives.base import Primitive
 from rayrdma.transports.shm import words
 from rayrdma.version import CONTENT, FORMAT
 
@@ -45,12 +44,16 @@ RELEASED_CONTENT = {4: "42ab88e7473895bc", 5: "8ac81ec986eb5039", 6: "62c7a27877
 """The `CONTENT` of each released `FORMAT`: those of b1d32aa9, 1556f0b7, 8423f0c3 and 8daa4824."""
 STORED = ".journal", ".backups"
 """Modules of what only files have, which say their version themselves."""
+NOT_SHARED = "rayrdma.framework.storage", "rayrdma.framework.ui", "rayrdma.framework.earlier.snapshot_folder"
+"""Modules whose records reach no other process of a cluster."""
 
 
 def messages() -> Iterator[str]:
     """The fields of all that may be sent or kept, and the methods of actors."""
-    for package in replicated, import_module("rayrdma.replication"):
+    for package in framework, import_module("rayrdma.transports.blobs"):
         for found in walk_packages(package.__path__, f"{package.__name__}."):
+            if found.name.startswith(NOT_SHARED):
+                continue
             for name, kind in vars(import_module(found.name)).items():
                 if str(getattr(kind, "__module__", "")).endswith(STORED):
                     continue
@@ -71,7 +74,7 @@ def functions(kind: type) -> list[tuple[str, FunctionType]]:
 
 def states(kind: type[Primitive]) -> set[type]:
     """The classes of ready-made objects that replicas have."""
-    subclasses = [each for each in kind.__subclasses__() if each.__module__.startswith(replicated.__name__)]
+    subclasses = [each for each in kind.__subclasses__() if each.__module__.startswith(framework.__name__)]
     return {state for each in subclasses for state in (*states(each), each._replicated)}
 
 

@@ -27,7 +27,7 @@ REPLACEMENTS = {
     "together": "transaction",
     "rayrdma.checks": "rayrdma.laboratory.checks",
     "rayrdma.faults": "rayrdma.laboratory.faults",
-    "rayrdma.replication.machine": "rayrdma",
+    "rayrdma.framework.core.machine": "rayrdma",
     "    def approve(": "    @rayrdma.by_state\n    def log_state(self): ...\n    def approve(",
 }
 """The changelog's upgrade steps for `guild.py`, and a call that makes the leader copy the frames of its coroutines."""

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.persistence.backups import list_stored_actors, restore
-from tests.actors.leftovers import wait_for
+from rayrdma.framework.persistence.backups import list_stored_actors, restore
+from tests.leftovers import wait_for
 
 FILES = Path(__file__).parent / "files" / "5ff93e9"
 LAST_TOKEN = 1798273070518481

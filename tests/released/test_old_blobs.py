@@ -5,10 +5,10 @@ import zlib
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.replica.blob_carrier import BlobCarrier
-from rayrdma.replication.blobs.blob import OLD_ID_DIGITS
-from rayrdma.replication.consensus import leader
-from rayrdma.replication.state_machine import outcomes
+from rayrdma.framework.core.consensus import leader
+from rayrdma.framework.core.state_machine import outcomes
+from rayrdma.framework.replica.blob_carrier import BlobCarrier
+from rayrdma.transports.blobs.blob import OLD_ID_DIGITS
 
 from .test_depot import MB, pattern
 

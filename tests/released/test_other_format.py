@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 from ray import cloudpickle
 
-from rayrdma.actors.replicated.hosting.manager_actor import ObjectManagerActor
-from rayrdma.actors.replicated.hosting.memory_actor import ObjectMemoryActor
-from rayrdma.actors.replicated.hosting.replica_actor import ReplicaActor
+from rayrdma.framework.hosting.manager_actor import ObjectManagerActor
+from rayrdma.framework.hosting.memory_actor import ObjectMemoryActor
+from rayrdma.framework.hosting.replica_actor import ReplicaActor
 
 
 @pytest.mark.versions

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from rayrdma import Dict, Queue, get_actor, replay, replicated
-from rayrdma.actors.replicated.persistence.backups import restore
-from rayrdma.laboratory.snapshot_folder import SnapshotFolder
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from tests.actors.leftovers import wait_for
-from tests.actors.relay import Relay
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.earlier.snapshot_folder import SnapshotFolder
+from rayrdma.framework.persistence.backups import restore
+from tests.framework.relay import Relay
+from tests.leftovers import wait_for
 
 HERE = Path(__file__).parent
 SOLD = 40

@@ -26,7 +26,7 @@ import ray
 from ray.exceptions import RayError
 
 import rayrdma
-from rayrdma.actors.replicated.replica import clock as simulated  # its `os` and `time` belong to the simulation
+from rayrdma.framework.replica import clock as simulated  # its `os` and `time` belong to the simulation
 
 BUSY_S = 0.005
 """How long the source "timed" computes between two readings of the clock."""

@@ -6,7 +6,7 @@ import time
 from ray.util.queue import Empty
 
 import rayrdma
-from rayrdma.actors.replicated.node.errors import ActorStopped
+from rayrdma.framework.node.errors import ActorStopped
 from tests.simulation.checks import may_lose_its_end
 from tests.simulation.clients import RETRY_DELAY_S, Client
 from tests.simulation.configuration import LEASE_S, WAITING_LEDGER

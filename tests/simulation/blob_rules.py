@@ -5,9 +5,9 @@ Callers notice a missing blob only if the nodes that still have it are lost soon
 
 from collections import defaultdict
 
-from rayrdma.actors.replicated.node.blob_service import Pin
-from rayrdma.replication.blobs.bundle import blobs_of, lacks_blobs
-from rayrdma.replication.consensus.entries import LOG
+from rayrdma.framework.core.consensus.entries import LOG
+from rayrdma.framework.node.blob_service import Pin
+from rayrdma.transports.blobs.bundle import blobs_of, lacks_blobs
 from tests.simulation import patching
 
 

@@ -12,11 +12,11 @@ from collections import Counter, defaultdict
 from ray.exceptions import ActorDiedError
 
 import rayrdma
-from rayrdma.actors.replicated.caller.refs.pooled_ref import MoveFailed
-from rayrdma.actors.replicated.spec.actor_spec import NotRestored, OwnedElsewhere
-from rayrdma.replication.consensus.interface import StateTooLarge
-from rayrdma.replication.coroutines.protocol import StateNotCopyable
-from rayrdma.storage.journal import Moved
+from rayrdma.framework.caller.refs.pooled_ref import MoveFailed
+from rayrdma.framework.core.consensus.interface import StateTooLarge
+from rayrdma.framework.core.coroutines.protocol import StateNotCopyable
+from rayrdma.framework.spec.actor_spec import NotRestored, OwnedElsewhere
+from rayrdma.framework.storage.journal import Moved
 from rayrdma.testing.world.clock import START_OF_TIME_NS
 from tests.simulation.actors import BUSY_S, LOGGED_SOURCES, TICKS, Refused, extend
 from tests.simulation.configuration import ENDLESS_LEASE_S, TTL_S, WAITING_LEDGER

@@ -11,10 +11,10 @@ import numpy
 from ray.exceptions import GetTimeoutError
 
 import rayrdma
-from rayrdma.actors.replicated.persistence.backups import accept_replay
-from rayrdma.actors.replicated.primitives import claims
-from rayrdma.actors.replicated.spec.actor_spec import NotRestored
-from rayrdma.replication.executor.coroutines import MAX_TRIAL_TAIL_COMMANDS
+from rayrdma.framework.core.executor.coroutines import MAX_TRIAL_TAIL_COMMANDS
+from rayrdma.framework.persistence.backups import accept_replay
+from rayrdma.framework.primitives import claims
+from rayrdma.framework.spec.actor_spec import NotRestored
 from tests.simulation.actors import LOGGED_SOURCES, Refused, ledger_class, variant
 from tests.simulation.configuration import POOL
 from tests.simulation.history import Upgrade, Watch, reports_divergence

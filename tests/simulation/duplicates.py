@@ -9,9 +9,9 @@ from functools import partial
 
 from ray.exceptions import GetTimeoutError
 
-from rayrdma.replication.consensus.entries import Command, Open
-from rayrdma.replication.consensus.serving import CommandGroup
-from rayrdma.replication.state_machine.outbox_records import Forget, Receive
+from rayrdma.framework.core.consensus.entries import Command, Open
+from rayrdma.framework.core.consensus.serving import CommandGroup
+from rayrdma.framework.core.state_machine.outbox_records import Forget, Receive
 from rayrdma.transports.local_socket import LocalSocketClient
 from tests.simulation import patching
 

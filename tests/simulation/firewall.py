@@ -1,6 +1,6 @@
 """A firewall between some callers and all actors, so that those callers use tunnels."""
 
-from rayrdma.actors.replicated.caller.sessions import placement_dialers
+from rayrdma.framework.caller.sessions import placement_dialers
 from rayrdma.model.errors import EnvironmentProblem
 from tests.simulation import patching
 

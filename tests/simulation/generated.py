@@ -55,7 +55,7 @@ from pathlib import Path
 from time import monotonic_ns
 
 import rayrdma
-from rayrdma.actors.replicated.replica import clock as simulated
+from rayrdma.framework.replica import clock as simulated
 
 CACHED_COUNTER = itertools.count(1)
 

@@ -4,8 +4,8 @@ import sys
 from inspect import unwrap
 from traceback import walk_stack
 
-from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.replica.supervisor import ReplicaSupervisor
 from rayrdma.testing.world.ray_control_store import Worker
 
 

@@ -9,9 +9,9 @@ import ray
 from ray.exceptions import GetTimeoutError, RayTaskError
 
 import rayrdma
-from rayrdma.replication.coroutines.protocol import ON_REQUEST
-from rayrdma.replication.inspection.calls import BLOCKS_THE_ACTOR
-from rayrdma.replication.inspection.records import CANCELLED, FAILED, FINISHED, WAITING
+from rayrdma.framework.core.coroutines.protocol import ON_REQUEST
+from rayrdma.framework.core.inspection.calls import BLOCKS_THE_ACTOR
+from rayrdma.framework.core.inspection.records import CANCELLED, FAILED, FINISHED, WAITING
 from tests.simulation.actors import Refused
 from tests.simulation.checks import heads_of, is_forced_cancellation, may_be_rolled_back, require
 from tests.simulation.clients import RETRY_DELAY_S, Client

@@ -13,8 +13,8 @@ import re
 from collections import Counter
 from functools import partial
 
+from rayrdma.framework.core.consensus.state import ReplicaState
 from rayrdma.model.errors import RayrdmaError
-from rayrdma.replication.consensus.state import ReplicaState
 from rayrdma.testing.world.kernel import WaitQueue
 from rayrdma.testing.world.ray_cluster import HEALTH_CHECK_INTERVAL_S
 from tests.simulation.clients import Usurper, Witness

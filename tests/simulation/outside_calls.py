@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import ray
 
-from rayrdma.replication.state_machine.context import next_message_name
+from rayrdma.framework.core.state_machine.context import next_message_name
 from tests.simulation import patching
 from tests.simulation.actors import STARTS_LOGGER, TASKS, Server
 from tests.simulation.checks import LEADER_LOSSES, Violation, positions, require, surviving_heads

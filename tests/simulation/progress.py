@@ -11,7 +11,7 @@
 import math
 import re
 
-from rayrdma.replication.inspection.records import FAILED
+from rayrdma.framework.core.inspection.records import FAILED
 from tests.simulation.checks import Violation, positions, require
 from tests.simulation.clients import MAY_MOVE
 from tests.simulation.configuration import WAITING_LEDGER

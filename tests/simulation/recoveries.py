@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import wraps
 from typing import NamedTuple
 
-from rayrdma.replication.consensus.state import ExecutionLost
+from rayrdma.framework.core.consensus.state import ExecutionLost
 from tests.simulation import patching
 
 

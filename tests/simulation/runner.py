@@ -11,7 +11,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from rayrdma.actors.replicated.caller.remote.ray_hooks import SWITCH
+from rayrdma.framework.caller.remote.ray_hooks import SWITCH
 from rayrdma.model.errors import UsageError
 from rayrdma.testing.replicas import Replicas
 from rayrdma.testing.world.kernel import WaitQueue

@@ -10,17 +10,17 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.replicated.replica import journaler
+from rayrdma.framework.core.consensus.invariants import InvariantBroken
+from rayrdma.framework.core.consensus.leader import Leader
+from rayrdma.framework.core.consensus.log import Replica
+from rayrdma.framework.core.consensus.sessions import Sessions
+from rayrdma.framework.core.state_machine.outbox import Outbox
+from rayrdma.framework.replica import journaler
+from rayrdma.framework.storage.journal_writer import JournalWriter
 from rayrdma.laboratory.log_harness.reconfiguration import MovingLog
 from rayrdma.laboratory.log_harness.replicated_log import RegisterSessions, ReplicatedLog
 from rayrdma.laboratory.mutants.diff import read_patches
 from rayrdma.laboratory.simulator.explore.hunt import hunt
-from rayrdma.replication.consensus.invariants import InvariantBroken
-from rayrdma.replication.consensus.leader import Leader
-from rayrdma.replication.consensus.log import Replica
-from rayrdma.replication.consensus.sessions import Sessions
-from rayrdma.replication.state_machine.outbox import Outbox
-from rayrdma.storage.journal_writer import JournalWriter
 from rayrdma.testing import SimulatedCluster
 from tests.schedules import schedules
 from tests.simulation.mutants.mutant import Mutant, _sources

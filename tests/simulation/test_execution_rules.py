@@ -1,4 +1,4 @@
-"""Scenarios for the rules E1 to E9 of `rayrdma.replication.executor.executor`, and the mutants that they catch."""
+"""Scenarios for the rules E1 to E9 of `rayrdma.framework.core.executor.executor`, and the mutants that they catch."""
 
 import ast
 import asyncio
@@ -19,20 +19,20 @@ import ray
 from ray.exceptions import GetTimeoutError
 
 import rayrdma
+from rayrdma.framework.core.consensus import leader as consensus_leader
+from rayrdma.framework.core.consensus.entries import Command, Open
+from rayrdma.framework.core.consensus.serving import ClientRequest, ReadCall
+from rayrdma.framework.core.consensus.sessions import Sessions
+from rayrdma.framework.core.executor.follower import LOST_RESULT
+from rayrdma.framework.core.serde.calls import NO_ARGUMENTS
 from rayrdma.laboratory.mutants.diff import read_patches
-from rayrdma.replication.consensus import leader as consensus_leader
-from rayrdma.replication.consensus.entries import Command, Open
-from rayrdma.replication.consensus.serving import ClientRequest, ReadCall
-from rayrdma.replication.consensus.sessions import Sessions
-from rayrdma.replication.executor.follower import LOST_RESULT
-from rayrdma.replication.serde.calls import NO_ARGUMENTS
 from rayrdma.testing import SimulatedCluster
 from rayrdma.transports.local_socket import LocalSocketClient
-from tests.actors.replicated.determinism import machines
-from tests.actors.replicated.replica import test_costly_checks
-from tests.actors.replicated.watch import test_bad_input, test_kinds_of_call
+from tests.framework.core.state_machine import test_divergence
+from tests.framework.determinism import machines
+from tests.framework.replica import test_costly_checks
+from tests.framework.watch import test_bad_input, test_kinds_of_call
 from tests.mutation import rejecting_missing_names
-from tests.replication.state_machine import test_divergence
 from tests.simulation.actors import SOURCES
 from tests.simulation.generated import FAILURES, LARGE_PADDING_BYTES, Method, Program, check, past_its_trials
 from tests.simulation.mutants.mutant import ROOT, Mutant

@@ -26,7 +26,7 @@ class Queue:
         if wait and count < LIMIT:
             self.items.append(f"é{item}" + "!")
 '''
-INBOX = "rayrdma/replication/state_machine/inbox.py"
+INBOX = "rayrdma/framework/core/state_machine/inbox.py"
 CHEAP_SEED = 28
 
 
@@ -74,8 +74,8 @@ def test_a_draw_takes_only_executed_lines_and_gives_each_its_seeds():
 
 
 def test_a_modules_own_tests_come_first():
-    change = change_in("rayrdma/replication/consensus/sessions.py", "session.last = number", "pass")
-    assert own_tests(change)[0] == ROOT / "tests/replication/consensus/test_sessions.py"
+    change = change_in("rayrdma/framework/core/consensus/sessions.py", "session.last = number", "pass")
+    assert own_tests(change)[0] == ROOT / "tests/framework/core/consensus/test_sessions.py"
 
 
 @pytest.fixture(scope="module")
@@ -101,7 +101,7 @@ def test_every_change_to_the_executed_lines_compiles(surveyed):
 )
 def test_a_trial(surveyed, tmp_path, monkeypatch, before, after, test_seconds, result):
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
-    change = change_in("rayrdma/replication/consensus/sessions.py", before, after)
+    change = change_in("rayrdma/framework/core/consensus/sessions.py", before, after)
     verdict = try_mutant(change, [surveyed], 1, test_seconds)
     assert (verdict.result, verdict.changes_schedule) == (result, result == BY_WORKLOAD)
     assert not list(tmp_path.iterdir())

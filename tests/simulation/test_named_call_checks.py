@@ -2,8 +2,8 @@
 
 import pytest
 
-from rayrdma.replication.coroutines.planner import CALLER_LOST
-from rayrdma.replication.coroutines.protocol import CALLER_GAVE_UP, ON_REQUEST
+from rayrdma.framework.core.coroutines.planner import CALLER_LOST
+from rayrdma.framework.core.coroutines.protocol import CALLER_GAVE_UP, ON_REQUEST
 from tests.simulation.history import Fault
 from tests.simulation.named_actors import BLOCKER, Request
 from tests.simulation.named_calls import TAKEN, UNKNOWN, Observation, check_named_calls

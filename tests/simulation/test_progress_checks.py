@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from rayrdma import CallInfo
-from rayrdma.actors.replicated.spec.status import MailStatus, TaskStatus
+from rayrdma.framework.spec.status import MailStatus, TaskStatus
 from tests.simulation import progress
 from tests.simulation.history import Fault
 from tests.simulation.test_checks import Story

@@ -10,8 +10,8 @@ from itertools import product
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.replica import clock as simulated
-from rayrdma.replication.consensus.snapshots import Snapshots
+from rayrdma.framework.core.consensus.snapshots import Snapshots
+from rayrdma.framework.replica import clock as simulated
 from rayrdma.testing import SimulatedCluster
 
 pytestmark = pytest.mark.world

@@ -6,7 +6,7 @@ import time
 from typing import NamedTuple
 
 import rayrdma
-from rayrdma.actors.replicated.replica import clock as simulated  # its `os` and `time` belong to the simulation
+from rayrdma.framework.replica import clock as simulated  # its `os` and `time` belong to the simulation
 
 TROUBLE_LOGGER = "trouble"
 """The code here reports to this logger, which all processes of a simulation share."""

@@ -11,8 +11,8 @@ import ray
 from ray.exceptions import GetTimeoutError
 
 import rayrdma
-from rayrdma.actors.replicated.hosting import metrics
-from rayrdma.replication.inspection.calls import BLOCKS_THE_ACTOR
+from rayrdma.framework.core.inspection.calls import BLOCKS_THE_ACTOR
+from rayrdma.framework.hosting import metrics
 from tests.simulation.clients import RETRY_DELAY_S, Client
 from tests.simulation.configuration import WAITING_LEDGER
 from tests.simulation.history import Fault

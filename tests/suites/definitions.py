@@ -59,7 +59,7 @@ class Suite:
 
 RELEASED_TESTS = "tests/released"
 LABORATORY_TESTS = (
-    "tests/actors/laboratory",
+    "tests/actors",
     "tests/cli",
     "tests/clusters",
     "tests/laboratory",
@@ -69,12 +69,12 @@ LABORATORY_TESTS = (
     "tests/transports",
 )
 FRAMEWORK_TESTS_AMONG_THEM = (
-    "tests/actors/laboratory/test_clusters.py",
-    "tests/actors/laboratory/test_limits.py",
+    "tests/actors/test_clusters.py",
+    "tests/actors/test_limits.py",
     "tests/cli/actors",
     "tests/cli/test_storage.py",
     "tests/clusters/test_manifests.py",
-    "tests/clusters/test_room.py",
+    "tests/system/test_capacity.py",
     "tests/laboratory/results/test_slots.py",
     "tests/transports/test_message_stream.py",
     "tests/transports/test_shared_space.py",
@@ -83,7 +83,7 @@ ABOUT_THE_LOG = re.compile(r"replicated-log|moving-log")
 """The laboratory also checks the framework's replicated log. Those cases have one of these names in their IDs."""
 
 END_TO_END_TESTS = (
-    "tests/actors/ray_support",
+    "tests/system/ray_support",
     "tests/benchmarks",
     "tests/examples",
     "tests/laboratory/bench",
@@ -134,7 +134,9 @@ _SUITES = (
     Suite("setup", phases=("plain",), paths=("tests/test_wheel.py",)),
     Suite("versions", programs=(("-m", "tests.versions"),), needs_python311=True),
     Suite("verbs", programs=(("-m", "tests.guest", "test"),), needs_python311=True),
-    Suite("browser", programs=(("-m", "pytest", "--suite", "browser", "tests/laboratory/results", "tests/ui"),)),
+    Suite(
+        "browser", programs=(("-m", "pytest", "--suite", "browser", "tests/laboratory/results", "tests/framework/ui"),)
+    ),
     Suite("verbs-all", programs=(("-m", "tests.guest", "test", "--all"),), on_request=True, needs_python311=True),
     Suite("verbs-actors", programs=(("-m", "tests.guest", "actors"),), on_request=True, needs_python311=True),
 )

@@ -52,20 +52,20 @@ _FRAMEWORK = {
     "primitives": "primitives/test_interruptions.py::test_real_primitives_lose_nothing",
     "groups": "primitives/test_group.py::test_they_agree_whoever_is_killed",
     "messages": "services/test_message_delivery.py::test_messages_outlive_their_dispatcher_and_their_receivers_leader",
+    "the UI, call ids, let_finish": "ui/test_browser.py::test_the_page_follows_an_actor_through_a_kill_and_a_freeze",
 }
 _OTHERS = {
     "the commands for actors": "cli/actors/test_every_feature.py::test_every_command_works_with_every_feature",
     "one verdict in all engines": "laboratory/differential/test_differential.py::test_ray_gives_the_right_verdict",
     "rayrdma table": "cli/test_live.py::test_the_live_part_of_the_table",
     "rayrdma bench": "laboratory/bench/test_figures.py::test_every_process_of_the_arena_decides_in_two_delays",
-    "the UI, call ids, let_finish": "ui/test_browser.py::test_the_page_follows_an_actor_through_a_kill_and_a_freeze",
     "diagrams": "laboratory/results/test_diagram.py::test_a_live_run_is_drawn_with_causes_before_effects",
     "Optuna and Ray Tune": "integrations/test_optuna_live.py",
     "experiments on several nodes": "machines/test_loss.py::test_rounds_go_on_whatever_becomes_of_another_machine",
 }
 FEATURES = {
-    **{feature: f"tests/actors/laboratory/{test}" for feature, test in _LABORATORY.items()},
-    **{feature: f"tests/actors/replicated/{test}" for feature, test in _FRAMEWORK.items()},
+    **{feature: f"tests/actors/{test}" for feature, test in _LABORATORY.items()},
+    **{feature: f"tests/framework/{test}" for feature, test in _FRAMEWORK.items()},
     **{feature: f"tests/{test}" for feature, test in _OTHERS.items()},
 }
 """The ID of each feature's test, or of the file with its tests."""

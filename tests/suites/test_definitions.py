@@ -95,7 +95,7 @@ def test_every_test_is_collected_by_its_suite() -> None:
     assert SUITES["laboratory"].paths == LABORATORY_TESTS
     assert SUITES["end-to-end"].paths == END_TO_END_TESTS
     collected = {
-        "browser": ["tests/laboratory/results", "tests/ui"],
+        "browser": ["tests/laboratory/results", "tests/framework/ui"],
         "guests": ["tests/guest"],
         "verbs": ["tests/transports/verbs", "tests/transports/parity"],
     }

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.actors.leftovers import runs
+from tests.leftovers import runs
 from tests.suites.definitions import ROOT
 from tests.suites.processes import SHARED_MEMORY
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.actors.ray_support.memory_monitor import free_ram_bytes
-from rayrdma.clusters import cgroups
-from rayrdma.clusters.capacity import bytes_available, processors
+from rayrdma.system import cgroups
+from rayrdma.system.capacity import bytes_available, processors
+from rayrdma.system.ray_support.memory_monitor import free_ram_bytes
 
 MB = 1 << 20
 Kernel = Callable[[str, str, dict[str, object]], None]

@@ -14,9 +14,9 @@ from types import SimpleNamespace
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.api import subscriptions
-from rayrdma.storage.folder import Folder
-from rayrdma.storage.operations import Append
+from rayrdma.framework.api import subscriptions
+from rayrdma.framework.storage.folder import Folder
+from rayrdma.framework.storage.operations import Append
 from rayrdma.testing import Deadlock, SimulatedCluster
 from rayrdma.testing.world.world import World
 
@@ -112,7 +112,7 @@ def test_the_garbage_of_a_simulation_makes_no_real_system_call(monkeypatch):
         folder = Folder(Path("/simulated/old"))
         folder.execute(Append("00000001/log", b"piece"))
     closed = []
-    monkeypatch.setattr("rayrdma.storage.folder.os", SimpleNamespace(getpid=os.getpid, close=closed.append))
+    monkeypatch.setattr("rayrdma.framework.storage.folder.os", SimpleNamespace(getpid=os.getpid, close=closed.append))
     del folder
     assert not closed
 

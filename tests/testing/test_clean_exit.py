@@ -13,7 +13,7 @@ PROGRAM = """
 import datetime, logging, os, random, sys, time, uuid
 from unittest.mock import patch
 import rayrdma
-from rayrdma.actors.replicated.determinism import effects
+from rayrdma.framework.determinism import effects
 from rayrdma.testing import SimulatedCluster
 
 @rayrdma.replicated

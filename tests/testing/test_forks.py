@@ -4,9 +4,9 @@ import importlib
 
 import pytest
 
-from rayrdma.actors.replicated.code.bundle import bundle_class
-from rayrdma.actors.replicated.code.importer import BundleImporter
-from rayrdma.actors.replicated.replica import protocol
+from rayrdma.framework.code.bundle import bundle_class
+from rayrdma.framework.code.importer import BundleImporter
+from rayrdma.framework.replica import protocol
 from rayrdma.testing import SimulatedCluster
 
 pytestmark = pytest.mark.world

@@ -15,17 +15,17 @@ from types import SimpleNamespace
 import cloudpickle
 import pytest
 
-from rayrdma.actors.replicated.code.bundle import bundle_class
-from rayrdma.actors.replicated.code.importer import BundleImporter, make_class_loader
-from rayrdma.actors.replicated.determinism.install import installed
-from rayrdma.actors.replicated.node import dialing, log_directory, markers, membership
-from rayrdma.actors.replicated.persistence import pool_replay, storage_config
-from rayrdma.actors.replicated.replica import watchdog
-from rayrdma.actors.replicated.spec.limits import NO_LIMIT, shape_for
+from rayrdma.framework.code.bundle import bundle_class
+from rayrdma.framework.code.importer import BundleImporter, make_class_loader
+from rayrdma.framework.determinism.install import installed
+from rayrdma.framework.node import dialing, log_directory, markers, membership
+from rayrdma.framework.persistence import pool_replay, storage_config
+from rayrdma.framework.replica import watchdog
+from rayrdma.framework.spec.limits import NO_LIMIT, shape_for
+from rayrdma.framework.storage import paths
+from rayrdma.framework.storage.files import Folder, StorageProblem
+from rayrdma.framework.storage.operations import Append, Get, Put
 from rayrdma.model.errors import UsageError
-from rayrdma.storage import paths
-from rayrdma.storage.files import Folder, StorageProblem
-from rayrdma.storage.operations import Append, Get, Put
 from rayrdma.testing.world import clock, threads
 from rayrdma.testing.world.disk import Disk
 from rayrdma.testing.world.host import Host

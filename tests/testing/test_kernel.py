@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from rayrdma.actors.replicated.common import background_failures
+from rayrdma.framework.common import background_failures
 from rayrdma.model.errors import UsageError
 from rayrdma.testing.world import clock, threads
 from rayrdma.testing.world.kernel import Kernel

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import msgspec
 import pytest
 
-from rayrdma.actors.replicated.common.threads import in_new_thread
+from rayrdma.framework.common.threads import in_new_thread
 from rayrdma.model.errors import UsageError
 from rayrdma.testing.world import clock, threads
 from rayrdma.testing.world.kernel import Kernel

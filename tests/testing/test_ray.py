@@ -20,10 +20,10 @@ from ray.exceptions import (
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 import rayrdma
-from rayrdma.actors.ray_support import head, nodes
-from rayrdma.actors.replicated.code import ray_guard
-from rayrdma.actors.replicated.directory import name_lock
+from rayrdma.framework.code import ray_guard
+from rayrdma.framework.directory import name_lock
 from rayrdma.model.errors import UsageError
+from rayrdma.system.ray_support import head, nodes
 from rayrdma.testing.world.ray_cluster import NODE_TIMEOUT_S, SimulatedRay
 from rayrdma.testing.world.ray_control_store import HEAD_TIMEOUT_S
 from rayrdma.testing.world.ray_handles import SimulatedActorClass

@@ -2,10 +2,10 @@
 
 import time
 
-from rayrdma.actors.replicated.common import scheduler
-from rayrdma.actors.replicated.common.scheduler import Job
+from rayrdma.framework.common import scheduler
+from rayrdma.framework.common.scheduler import Job
 from rayrdma.testing.world.world import World
-from tests.actors.leftovers import wait_for
+from tests.leftovers import wait_for
 
 
 def test_a_real_job_is_suspended_during_a_simulation():

@@ -6,7 +6,7 @@ import weakref
 import pytest
 
 import rayrdma
-from rayrdma.replication.executor.executor import Executor
+from rayrdma.framework.core.executor.executor import Executor
 from rayrdma.testing.world.world import World
 
 pytestmark = pytest.mark.world

@@ -13,14 +13,14 @@ import pytest
 from ray.exceptions import GetTimeoutError
 
 import rayrdma
-from rayrdma.actors.replicated.determinism.patches import ImportWatcher
+from rayrdma.framework.determinism.patches import ImportWatcher
 from rayrdma.testing.world.world import World
 
 ENVIRONMENT = {"RAYRDMA_STORAGE_PATH": "/simulated/storage"}
 POOLS = pytest.mark.parametrize("pool", [None, "pool"], ids=["alone", "pooled"])
 SHOP = """
 import rayrdma
-from rayrdma.actors.replicated.determinism.patches import ImportWatcher
+from rayrdma.framework.determinism.patches import ImportWatcher
 
 def price():
     return {price}

@@ -6,9 +6,9 @@ import socket
 import msgspec
 import pytest
 
+from rayrdma.framework.core.consensus.entries import Command
+from rayrdma.framework.core.consensus.serving import ClientRequest
 from rayrdma.model.regions import ENCODE, MIN_TAIL_BYTES
-from rayrdma.replication.consensus.entries import Command
-from rayrdma.replication.consensus.serving import ClientRequest
 from rayrdma.transports.message_stream import HEAD, LAST, MORE, MessageStream, decode_message, encode_message
 
 

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.actors.process.omega import heartbeat_region
-from rayrdma.actors.process.robust_mutex import RobustMutex
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.system.process.omega import heartbeat_region
+from rayrdma.system.process.robust_mutex import RobustMutex
 from rayrdma.transports import ownership
 from rayrdma.transports.local_socket import LocalSocket, LocalSocketClient
 from rayrdma.transports.ownership import UntrustedPath, check_directory, is_private, read_private, trust_user

@@ -12,7 +12,7 @@ from ray.exceptions import ActorDiedError, RayTaskError
 from rayrdma.model.regions import ENCODE
 from rayrdma.transports.links import HIGH_WATER_MARK, Outbox
 from rayrdma.transports.ray_channel import RayEnd, RayInbox, RayOutbox
-from tests.actors.leftovers import wait_for
+from tests.leftovers import wait_for
 
 
 class Calls(list):

@@ -5,12 +5,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from rayrdma.framework.core.consensus.entries import Chunk, LogShape, snapshot_region
 from rayrdma.model.permissions import everyone
 from rayrdma.model.regions import Region
-from rayrdma.replication.blobs.blob import id_of
-from rayrdma.replication.consensus.entries import Chunk, LogShape, snapshot_region
 from rayrdma.transports import shared_space
 from rayrdma.transports.blob_files import BlobFiles
+from rayrdma.transports.blobs.blob import id_of
 from rayrdma.transports.shm import NoRoom, Segment
 from rayrdma.transports.shm.files import FileEndpoint
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from rayrdma.actors.replicated.common import background_failures
+from rayrdma.framework.common import background_failures
 from rayrdma.model.regions import ENCODE
 from rayrdma.transports import local_socket
 from rayrdma.transports.local_socket import LocalSocket, LocalSocketClient

@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from rayrdma.actors.process.live_process import LiveProcess
 from rayrdma.laboratory.bench.arena import lone_process
 from rayrdma.model.outcomes import ACK, NAK
 from rayrdma.model.permissions import exclusive_write_to_caller, exclusive_writer
 from rayrdma.model.regions import ENCODE, Region
 from rayrdma.model.signatures import Identity, Signer, Verifier
+from rayrdma.system.process.live_process import LiveProcess
 from rayrdma.transports.shm import Endpoint, Segment, ShmConnection, ShmFan
 
 SLOTS = Region("slots", 2, exclusive_writer(0, 2), legal_change=exclusive_write_to_caller)

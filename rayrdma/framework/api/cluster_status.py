@@ -7,14 +7,14 @@ from collections.abc import Iterator
 
 import ray
 
-from rayrdma.actors.ray_support.nodes import actor_names
-from rayrdma.actors.replicated.caller.refs.actor_ref import find_running_actor
-from rayrdma.actors.replicated.directory.namespaces import running_actors
-from rayrdma.actors.replicated.directory.pool_registry import describe_running_actors, find_member
-from rayrdma.actors.replicated.node.errors import ActorStopped
-from rayrdma.actors.replicated.persistence.pool_replay import POOL_NAME_PREFIX
-from rayrdma.actors.replicated.spec.status import ALL_MEMBERS, Status
+from rayrdma.framework.caller.refs.actor_ref import find_running_actor
+from rayrdma.framework.directory.namespaces import running_actors
+from rayrdma.framework.directory.pool_registry import describe_running_actors, find_member
+from rayrdma.framework.node.errors import ActorStopped
+from rayrdma.framework.persistence.pool_replay import POOL_NAME_PREFIX
+from rayrdma.framework.spec.status import ALL_MEMBERS, Status
 from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.system.ray_support.nodes import actor_names
 
 
 @contextlib.contextmanager

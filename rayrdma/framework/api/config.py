@@ -7,14 +7,14 @@ from pathlib import Path
 
 import ray
 
-from rayrdma.actors.replicated.code.shipped_modules import imports_for_actor
-from rayrdma.actors.replicated.persistence.storage_config import (
+from rayrdma.framework.code.shipped_modules import imports_for_actor
+from rayrdma.framework.persistence.storage_config import (
     STORAGE_PATH_VARIABLE,
     JobStorage,
     check_seconds_options,
     set_job_storage,
 )
-from rayrdma.storage.paths import normalize_storage_path
+from rayrdma.framework.storage.paths import normalize_storage_path
 
 
 def init(storage_path: str | Path, flush_seconds: float | None = None, keep: float | None = None) -> None:

@@ -3,6 +3,6 @@
 This module does not import Ray, so a class that uses them can be unit-tested without Ray.
 """
 
-from rayrdma.replication.state_machine.context import now, random
+from rayrdma.framework.core.state_machine.context import now, random
 
 __all__ = ["now", "random"]

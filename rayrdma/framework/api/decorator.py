@@ -28,26 +28,26 @@ from typing import Any, TypeVar, cast, overload
 
 from ray.actor import ActorClass
 
-from rayrdma.actors.replicated.api.generics import T_co
+from rayrdma.framework.api.generics import T_co
 
 # Stored pickles refer to `Handle` and `Method` through this module, so it must keep exporting both.
-from rayrdma.actors.replicated.api.handle import Handle as Handle
-from rayrdma.actors.replicated.api.handle import Method as Method
-from rayrdma.actors.replicated.api.options import (
+from rayrdma.framework.api.handle import Handle as Handle
+from rayrdma.framework.api.handle import Method as Method
+from rayrdma.framework.api.options import (
     check_pool,
     check_ray_keywords,
     validated_call_deadline,
     validated_ttl,
     validated_verify,
 )
-from rayrdma.actors.replicated.api.replicated_class import ReplicatedClass, check_not_function
-from rayrdma.actors.replicated.node.transport import Transport, validated_transport
-from rayrdma.actors.replicated.persistence.storage_config import check_seconds_options
-from rayrdma.actors.replicated.spec.limits import NO_LIMIT, shape_for
-from rayrdma.actors.replicated.spec.settings import Settings
-from rayrdma.legacy import pool_of_stored_code
+from rayrdma.framework.api.replicated_class import ReplicatedClass, check_not_function
+from rayrdma.framework.core.state_machine.methods import BY_STATE_MARKER, READ_ONLY_MARKER, function_of
+from rayrdma.framework.earlier.names import pool_of_stored_code
+from rayrdma.framework.node.transport import Transport, validated_transport
+from rayrdma.framework.persistence.storage_config import check_seconds_options
+from rayrdma.framework.spec.limits import NO_LIMIT, shape_for
+from rayrdma.framework.spec.settings import Settings
 from rayrdma.model.errors import UsageError, require_integer
-from rayrdma.replication.state_machine.methods import BY_STATE_MARKER, READ_ONLY_MARKER, function_of
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])

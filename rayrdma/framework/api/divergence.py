@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from rayrdma.actors.replicated.api.handle import Handle
+from rayrdma.framework.api.handle import Handle
+from rayrdma.framework.core.consensus.interface import ACCEPT_STATE
+from rayrdma.framework.core.state_machine.context import forbid_in_method
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.interface import ACCEPT_STATE
-from rayrdma.replication.state_machine.context import forbid_in_method
 
 
 def accept_state(actor: Handle, timeout: float | None = None, *, repair: Callable[[Any], object] | None = None) -> None:

@@ -21,52 +21,52 @@ from zlib import crc32
 import ray
 from ray.exceptions import GetTimeoutError
 
-from rayrdma.actors.replicated.api.generics import Generic, T_co
-from rayrdma.actors.replicated.api.joined import Joined, join_actor
-from rayrdma.actors.replicated.api.precedence import unless_the_actor_has_it
-from rayrdma.actors.replicated.api.subscriptions import watch
-from rayrdma.actors.replicated.api.upgrade import upgrade_actor
-from rayrdma.actors.replicated.caller.call_router import CallRouter
-from rayrdma.actors.replicated.caller.lost_actors import ACTOR_GONE_ERRORS, can_restore
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
-from rayrdma.actors.replicated.caller.refs.pooled_ref import MoveFailed, require_here
-from rayrdma.actors.replicated.code.class_inspection import Returns, check_method_options
-from rayrdma.actors.replicated.code.importer import hosted_actors
-from rayrdma.actors.replicated.code.ray_guard import SkippedCall
-from rayrdma.actors.replicated.code.shipped_modules import absent_actors, imports_for_actor, running_imports
-from rayrdma.actors.replicated.directory.deletion import delete_orphans, delete_unrestored, parents_in
-from rayrdma.actors.replicated.directory.durability import require_any_storage
-from rayrdma.actors.replicated.directory.history import protect_history
-from rayrdma.actors.replicated.directory.killing import end_actor, keeps_data
-from rayrdma.actors.replicated.directory.lookup import (
+from rayrdma.framework.api.generics import Generic, T_co
+from rayrdma.framework.api.joined import Joined, join_actor
+from rayrdma.framework.api.precedence import unless_the_actor_has_it
+from rayrdma.framework.api.subscriptions import watch
+from rayrdma.framework.api.upgrade import upgrade_actor
+from rayrdma.framework.caller.call_router import CallRouter
+from rayrdma.framework.caller.lost_actors import ACTOR_GONE_ERRORS, can_restore
+from rayrdma.framework.caller.refs.actor_ref import ActorRef
+from rayrdma.framework.caller.refs.pooled_ref import MoveFailed, require_here
+from rayrdma.framework.code.class_inspection import Returns, check_method_options
+from rayrdma.framework.code.importer import hosted_actors
+from rayrdma.framework.code.ray_guard import SkippedCall
+from rayrdma.framework.code.shipped_modules import absent_actors, imports_for_actor, running_imports
+from rayrdma.framework.core.consensus.waits import WaitCall
+from rayrdma.framework.core.coroutines.named_calls import id_options
+from rayrdma.framework.core.state_machine.context import forbid_in_method, in_released_command, in_replicated_method
+from rayrdma.framework.core.state_machine.identity import ray_id_of
+from rayrdma.framework.core.state_machine.outbox_records import OutsideCall, Receiver
+from rayrdma.framework.directory.deletion import delete_orphans, delete_unrestored, parents_in
+from rayrdma.framework.directory.durability import require_any_storage
+from rayrdma.framework.directory.history import protect_history
+from rayrdma.framework.directory.killing import end_actor, keeps_data
+from rayrdma.framework.directory.lookup import (
     NamedActor,
     find_or_restore,
     find_receiver,
     receiver_of,
     stop_stand_alone_copy,
 )
-from rayrdma.actors.replicated.directory.ray_client import run_in_cluster
-from rayrdma.actors.replicated.directory.ray_proxy import hook_ray_kill, publish_proxy, withdraw_proxy
-from rayrdma.actors.replicated.directory.recovery import router_for
-from rayrdma.actors.replicated.node.shared_credentials import hide_credentials, share_credentials
-from rayrdma.actors.replicated.outside.calls import add_call
-from rayrdma.actors.replicated.outside.context import outside_method
-from rayrdma.actors.replicated.outside.step_context import forbid_own_actor
-from rayrdma.actors.replicated.persistence.pool_replay import POOL_NAME_PREFIX
-from rayrdma.actors.replicated.services.destinations import NAMED_BY_HANDLE
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
-from rayrdma.actors.replicated.spec.arguments import pack_checked_arguments
-from rayrdma.actors.replicated.spec.names import NAMESPACE_SEPARATOR, check_actor_name
-from rayrdma.actors.replicated.spec.ray_options import check_call_options
-from rayrdma.actors.replicated.spec.status import Status
+from rayrdma.framework.directory.ray_client import run_in_cluster
+from rayrdma.framework.directory.ray_proxy import hook_ray_kill, publish_proxy, withdraw_proxy
+from rayrdma.framework.directory.recovery import router_for
+from rayrdma.framework.node.shared_credentials import hide_credentials, share_credentials
+from rayrdma.framework.outside.calls import add_call
+from rayrdma.framework.outside.context import outside_method
+from rayrdma.framework.outside.step_context import forbid_own_actor
+from rayrdma.framework.persistence.pool_replay import POOL_NAME_PREFIX
+from rayrdma.framework.services.destinations import NAMED_BY_HANDLE
+from rayrdma.framework.spec.actor_spec import ActorSpec
+from rayrdma.framework.spec.arguments import pack_checked_arguments
+from rayrdma.framework.spec.names import NAMESPACE_SEPARATOR, check_actor_name
+from rayrdma.framework.spec.ray_options import check_call_options
+from rayrdma.framework.spec.status import Status
+from rayrdma.framework.storage.journal import Moved
 from rayrdma.model.errors import EnvironmentProblem, UsageError, require_flags
-from rayrdma.replication.consensus.waits import WaitCall
-from rayrdma.replication.coroutines.named_calls import id_options
-from rayrdma.replication.state_machine.context import forbid_in_method, in_released_command, in_replicated_method
-from rayrdma.replication.state_machine.identity import ray_id_of
-from rayrdma.replication.state_machine.outbox_records import OutsideCall, Receiver
-from rayrdma.steady_clock import monotonic
-from rayrdma.storage.journal import Moved
+from rayrdma.system.steady_clock import monotonic
 
 LOCATE_BEFORE_STOP_TIMEOUT_S = 2.0
 """How long `Handle.stop` waits to find a stored actor that is leaving its pool or being restored."""

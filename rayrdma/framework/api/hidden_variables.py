@@ -11,12 +11,12 @@ from typing import Any
 
 from ray.experimental.internal_kv import _internal_kv_get, _internal_kv_put
 
-from rayrdma.actors.ray_support.head import head
-from rayrdma.actors.ray_support.nodes import NAMESPACE, connection
-from rayrdma.actors.replicated.common.fork_hooks import forks
-from rayrdma.actors.replicated.spec.own_variables import hash_variables, recognize_variables
+from rayrdma.framework.common.fork_hooks import forks
+from rayrdma.framework.core.state_machine.context import in_replicated_method
+from rayrdma.framework.spec.own_variables import hash_variables, recognize_variables
 from rayrdma.process_state import per_process
-from rayrdma.replication.state_machine.context import in_replicated_method
+from rayrdma.system.ray_support.head import head
+from rayrdma.system.ray_support.nodes import NAMESPACE, connection
 
 _pickled_values: dict[bytes, str] = per_process(dict)
 """The values that this process has pickled, by hash. Loading a class replaces the original's globals with copies."""

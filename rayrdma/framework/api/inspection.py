@@ -10,28 +10,28 @@ from msgspec import msgpack
 from msgspec.structs import replace
 from ray.exceptions import GetTimeoutError
 
-from rayrdma.actors.replicated.api.call_targets import ActorWrapper
-from rayrdma.actors.replicated.api.handle import Handle
-from rayrdma.actors.replicated.api.unblocking import end_blocking_call, was_ended
-from rayrdma.actors.replicated.caller.call_router import CallRouter
-from rayrdma.actors.replicated.caller.sessions.abandoned_calls import seconds_until
-from rayrdma.actors.replicated.directory.lookup import find_lost, find_running, find_unstored
-from rayrdma.actors.replicated.directory.namespaces import resolve_namespace
-from rayrdma.actors.replicated.directory.pool_registry import describe_running_actors
-from rayrdma.actors.replicated.hosting.status_collection import collect_blocked_calls
-from rayrdma.actors.replicated.outside.step_context import forbid_own_actor
-from rayrdma.actors.replicated.replica.blocked_leader import RunningCall
-from rayrdma.actors.replicated.spec.lost_names import forget_name
-from rayrdma.actors.replicated.spec.names import full_name
+from rayrdma.framework.api.call_targets import ActorWrapper
+from rayrdma.framework.api.handle import Handle
+from rayrdma.framework.api.unblocking import end_blocking_call, was_ended
+from rayrdma.framework.caller.call_router import CallRouter
+from rayrdma.framework.caller.sessions.abandoned_calls import seconds_until
+from rayrdma.framework.core.consensus.interface import SHOW_CALLS, SHOW_STATE, TICK
+from rayrdma.framework.core.coroutines.named_calls import MAX_ID_CHARS, MAX_KEEP_S
+from rayrdma.framework.core.coroutines.protocol import ForgetCalls, Tick, results_poll
+from rayrdma.framework.core.inspection.records import CANCELLED, CANCELLING, CallFrame, CallInfo
+from rayrdma.framework.core.inspection.state import StateView
+from rayrdma.framework.core.serde.calls import unpack
+from rayrdma.framework.core.state_machine.context import forbid_in_method
+from rayrdma.framework.directory.lookup import find_lost, find_running, find_unstored
+from rayrdma.framework.directory.namespaces import resolve_namespace
+from rayrdma.framework.directory.pool_registry import describe_running_actors
+from rayrdma.framework.hosting.status_collection import collect_blocked_calls
+from rayrdma.framework.outside.step_context import forbid_own_actor
+from rayrdma.framework.replica.blocked_leader import RunningCall
+from rayrdma.framework.spec.lost_names import forget_name
+from rayrdma.framework.spec.names import full_name
 from rayrdma.model.errors import UsageError, require_flags
-from rayrdma.replication.consensus.interface import SHOW_CALLS, SHOW_STATE, TICK
-from rayrdma.replication.coroutines.named_calls import MAX_ID_CHARS, MAX_KEEP_S
-from rayrdma.replication.coroutines.protocol import ForgetCalls, Tick, results_poll
-from rayrdma.replication.inspection.records import CANCELLED, CANCELLING, CallFrame, CallInfo
-from rayrdma.replication.inspection.state import StateView
-from rayrdma.replication.serde.calls import unpack
-from rayrdma.replication.state_machine.context import forbid_in_method
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.steady_clock import monotonic
 
 __all__ = [
     "CallFrame",

@@ -7,30 +7,30 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from rayrdma.actors.ray_support.nodes import this_node_id
-from rayrdma.actors.replicated.api.precedence import unless_the_actor_has_it
-from rayrdma.actors.replicated.caller.call_router import CallRouter
-from rayrdma.actors.replicated.caller.lost_actors import ACTOR_GONE_ERRORS, outcome_unknown_error
-from rayrdma.actors.replicated.caller.refs.pooled_ref import PooledRef
-from rayrdma.actors.replicated.caller.sessions.blocking import result
-from rayrdma.actors.replicated.caller.sessions.placement_dialers import RelocatingDialer
-from rayrdma.actors.replicated.caller.sessions.session_pool import SessionPool
-from rayrdma.actors.replicated.caller.sessions.suspended_calls import wait_for_result
-from rayrdma.actors.replicated.directory.create import leave_pool
-from rayrdma.actors.replicated.directory.lookup import DIRECTORY
-from rayrdma.actors.replicated.node.errors import DirectoryGone
-from rayrdma.actors.replicated.node.heartbeats import Priority
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.actors.replicated.replica.runner import LocalReplica
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
-from rayrdma.actors.replicated.spec.status import ReplicaStatus
+from rayrdma.framework.api.precedence import unless_the_actor_has_it
+from rayrdma.framework.caller.call_router import CallRouter
+from rayrdma.framework.caller.lost_actors import ACTOR_GONE_ERRORS, outcome_unknown_error
+from rayrdma.framework.caller.refs.pooled_ref import PooledRef
+from rayrdma.framework.caller.sessions.blocking import result
+from rayrdma.framework.caller.sessions.placement_dialers import RelocatingDialer
+from rayrdma.framework.caller.sessions.session_pool import SessionPool
+from rayrdma.framework.caller.sessions.suspended_calls import wait_for_result
+from rayrdma.framework.core.consensus.interface import CLASS_VERSION, TICK
+from rayrdma.framework.core.coroutines.protocol import CallSuspended
+from rayrdma.framework.core.pools.member_table import NotHere
+from rayrdma.framework.core.serde.calls import NO_ARGUMENTS
+from rayrdma.framework.directory.create import leave_pool
+from rayrdma.framework.directory.lookup import DIRECTORY
+from rayrdma.framework.node.errors import DirectoryGone
+from rayrdma.framework.node.heartbeats import Priority
+from rayrdma.framework.node.log_directory import LogDirectory
+from rayrdma.framework.replica.runner import LocalReplica
+from rayrdma.framework.spec.actor_spec import ActorSpec
+from rayrdma.framework.spec.status import ReplicaStatus
 from rayrdma.interrupts import InterruptSafe
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.consensus.interface import CLASS_VERSION, TICK
-from rayrdma.replication.coroutines.protocol import CallSuspended
-from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.serde.calls import NO_ARGUMENTS
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.ray_support.nodes import this_node_id
+from rayrdma.system.steady_clock import monotonic
 
 AVAILABILITY_CHECK_INTERVAL_S = 0.01
 """The minimum time between two checks that a stored actor is still running. A check costs more than a local call."""

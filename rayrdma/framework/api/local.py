@@ -6,10 +6,10 @@ import inspect
 from collections.abc import Callable
 from typing import Any, Generic, Self, TypeVar, overload
 
-from rayrdma.actors.replicated.outside.context import begin_effect
+from rayrdma.framework.core.serde.local_values import local_values
+from rayrdma.framework.core.state_machine.context import current_context
+from rayrdma.framework.outside.context import begin_effect
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.serde.local_values import local_values
-from rayrdma.replication.state_machine.context import current_context
 
 T = TypeVar("T")
 

@@ -20,28 +20,28 @@ import cloudpickle
 from ray.actor import ActorMethod
 from ray.remote_function import RemoteFunction
 
-from rayrdma.actors.ray_support.ray_private import accepts_number
-from rayrdma.actors.replicated.api.call_targets import resolve_call_target
-from rayrdma.actors.replicated.api.handle import Method
-from rayrdma.actors.replicated.directory.lookup import NamedMethod
-from rayrdma.actors.replicated.outside.handles import DurableMethod, durable_handle
-from rayrdma.actors.replicated.outside.task_variables import task_without_credentials
-from rayrdma.lazy_annotations import signature_of
-from rayrdma.model.errors import UsageError
-from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.formats import FORMAT_WITH_OUTCOMES
-from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.early_pickles import imitating_release
-from rayrdma.replication.serde.inputs import pack_settled
-from rayrdma.replication.serde.values import PICKLE_PREFIX, load
-from rayrdma.replication.state_machine.context import (
+from rayrdma.framework.api.call_targets import resolve_call_target
+from rayrdma.framework.api.handle import Method
+from rayrdma.framework.core.serde.digest import digest
+from rayrdma.framework.core.serde.inputs import pack_settled
+from rayrdma.framework.core.serde.values import PICKLE_PREFIX, load
+from rayrdma.framework.core.state_machine.context import (
     MethodContext,
     check_outbox_capacity,
     command_context,
     next_message_name,
     predates_steps,
 )
-from rayrdma.replication.state_machine.outbox_records import ITSELF, Message, Receiver, Timer
+from rayrdma.framework.core.state_machine.outbox_records import ITSELF, Message, Receiver, Timer
+from rayrdma.framework.directory.lookup import NamedMethod
+from rayrdma.framework.earlier.early_pickles import imitating_release
+from rayrdma.framework.earlier.formats import FORMAT_WITH_OUTCOMES
+from rayrdma.framework.outside.handles import DurableMethod, durable_handle
+from rayrdma.framework.outside.task_variables import task_without_credentials
+from rayrdma.lazy_annotations import signature_of
+from rayrdma.model.errors import UsageError
+from rayrdma.model.regions import ENCODE
+from rayrdma.system.ray_support.ray_private import accepts_number
 
 MIN_PERIOD_S, MAX_SEND_DELAY_S = 0.001, 1e9
 """The shortest allowed ``every``, and the longest allowed ``after`` or ``every``, in seconds."""

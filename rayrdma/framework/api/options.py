@@ -7,10 +7,10 @@ import math
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from rayrdma.actors.replicated.directory.create import check_pool_name
-from rayrdma.actors.replicated.persistence.pool_replay import DEFAULT_SETTINGS
-from rayrdma.actors.replicated.spec.ray_options import ACTOR_OPTIONS, check_known
-from rayrdma.actors.replicated.spec.settings import Settings
+from rayrdma.framework.directory.create import check_pool_name
+from rayrdma.framework.persistence.pool_replay import DEFAULT_SETTINGS
+from rayrdma.framework.spec.ray_options import ACTOR_OPTIONS, check_known
+from rayrdma.framework.spec.settings import Settings
 from rayrdma.model.errors import UsageError
 
 STANDALONE_OPTIONS = "replicas", "memories", "machines", "resources", "labels"

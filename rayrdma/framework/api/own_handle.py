@@ -10,20 +10,20 @@ from inspect import unwrap
 from types import CodeType, FunctionType
 from typing import Any
 
-from rayrdma.actors.replicated.api.handle import Handle, Method
-from rayrdma.actors.replicated.caller.call_router import CallRouter
-from rayrdma.actors.replicated.determinism.current_actor import ATTRIBUTE, NEW_ACTOR, NEW_IDENTITY
-from rayrdma.actors.replicated.directory.children import store_children
-from rayrdma.actors.replicated.directory.lookup import find_or_restore
-from rayrdma.actors.replicated.directory.ray_client import run_in_cluster
-from rayrdma.actors.replicated.directory.ray_proxy import hook_ray_kill
-from rayrdma.actors.replicated.directory.recovery import router_for
-from rayrdma.actors.replicated.node.errors import ActorStopped
+from rayrdma.framework.api.handle import Handle, Method
+from rayrdma.framework.caller.call_router import CallRouter
+from rayrdma.framework.core.state_machine.context import current_context, forbid_call_in_method, in_replicated_method
+from rayrdma.framework.core.state_machine.identity import identity_of
+from rayrdma.framework.core.state_machine.outbox_records import Receiver
+from rayrdma.framework.determinism.current_actor import ATTRIBUTE, NEW_ACTOR, NEW_IDENTITY
+from rayrdma.framework.directory.children import store_children
+from rayrdma.framework.directory.lookup import find_or_restore
+from rayrdma.framework.directory.ray_client import run_in_cluster
+from rayrdma.framework.directory.ray_proxy import hook_ray_kill
+from rayrdma.framework.directory.recovery import router_for
+from rayrdma.framework.node.errors import ActorStopped
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem, UsageError
-from rayrdma.replication.state_machine.context import current_context, forbid_call_in_method, in_replicated_method
-from rayrdma.replication.state_machine.identity import identity_of
-from rayrdma.replication.state_machine.outbox_records import Receiver
 
 _PARENT: ContextVar[NewActor | None] = ContextVar("the actor whose constructor is running", default=None)
 

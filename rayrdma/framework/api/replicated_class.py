@@ -21,11 +21,10 @@ import ray
 from ray.actor import ActorClass
 from ray.exceptions import RayActorError
 
-from rayrdma.actors.ray_support.nodes import first_nodes
-from rayrdma.actors.replicated.api.generics import T_co
-from rayrdma.actors.replicated.api.handle import DeferredHandle, Handle, is_importing, must_defer, record_present
-from rayrdma.actors.replicated.api.hidden_variables import HiddenVariables
-from rayrdma.actors.replicated.api.options import (
+from rayrdma.framework.api.generics import T_co
+from rayrdma.framework.api.handle import DeferredHandle, Handle, is_importing, must_defer, record_present
+from rayrdma.framework.api.hidden_variables import HiddenVariables
+from rayrdma.framework.api.options import (
     check_pool,
     check_ray_keywords,
     pool_conflict_error,
@@ -33,24 +32,32 @@ from rayrdma.actors.replicated.api.options import (
     validated_ttl,
     validated_verify,
 )
-from rayrdma.actors.replicated.api.own_handle import NewActor, record_unstored_children, stored_parent
-from rayrdma.actors.replicated.api.stand_in import ClassStandIn, ray_remote_error
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef, find_running_actor
-from rayrdma.actors.replicated.caller.refs.left_running import warn_at_exit
-from rayrdma.actors.replicated.caller.refs.pooled_ref import POOLED_ACTOR_ID_DIGITS
-from rayrdma.actors.replicated.code.bundle import NO_CODE, ClassCode, bundle_class, user_modules_in
-from rayrdma.actors.replicated.code.class_inspection import (
+from rayrdma.framework.api.own_handle import NewActor, record_unstored_children, stored_parent
+from rayrdma.framework.api.stand_in import ClassStandIn, ray_remote_error
+from rayrdma.framework.caller.refs.actor_ref import ActorRef, find_running_actor
+from rayrdma.framework.caller.refs.left_running import warn_at_exit
+from rayrdma.framework.caller.refs.pooled_ref import POOLED_ACTOR_ID_DIGITS
+from rayrdma.framework.code.bundle import NO_CODE, ClassCode, bundle_class, user_modules_in
+from rayrdma.framework.code.class_inspection import (
     check_supports_event_loop,
     concurrency_limits,
     methods_of,
     returns_of,
 )
-from rayrdma.actors.replicated.code.concurrency_check import warn_if_methods_wait
-from rayrdma.actors.replicated.code.deadline_check import check_deadlines
-from rayrdma.actors.replicated.common.ray_tasks import get_result
-from rayrdma.actors.replicated.construction.constructor import construct, construction_loop
-from rayrdma.actors.replicated.directory.children import new_child_name
-from rayrdma.actors.replicated.directory.create import (
+from rayrdma.framework.code.concurrency_check import warn_if_methods_wait
+from rayrdma.framework.code.deadline_check import check_deadlines
+from rayrdma.framework.common.ray_tasks import get_result
+from rayrdma.framework.construction.constructor import construct, construction_loop
+from rayrdma.framework.core.consensus.interface import StateTooLarge
+from rayrdma.framework.core.coroutines.construction import ConstructionLoop
+from rayrdma.framework.core.pools.member_record import MemberRecord, PooledClass, pooled_class_key
+from rayrdma.framework.core.pools.member_table import MAX_MEMBER_BYTES
+from rayrdma.framework.core.serde.instance import pack_initial_state
+from rayrdma.framework.core.serde.state import dump_with_code
+from rayrdma.framework.core.serde.values import check_copyable, check_globals
+from rayrdma.framework.core.state_machine.context import forbid_in_method, in_replicated_method
+from rayrdma.framework.directory.children import new_child_name
+from rayrdma.framework.directory.create import (
     NewMember,
     accept_existing,
     accept_running,
@@ -59,43 +66,36 @@ from rayrdma.actors.replicated.directory.create import (
     create_stand_alone,
     find_in_known_pool,
 )
-from rayrdma.actors.replicated.directory.existing import check_not_constructing, construction_lock, find_existing
-from rayrdma.actors.replicated.directory.lookup import build_actor_spec
-from rayrdma.actors.replicated.directory.name_lock import ConstructionLock
-from rayrdma.actors.replicated.directory.namespaces import resolve_namespace
-from rayrdma.actors.replicated.directory.ray_client import run_in_cluster
-from rayrdma.actors.replicated.directory.ray_proxy import check_ray_name_is_free, publish_proxy
-from rayrdma.actors.replicated.node.shared_credentials import hide_credentials
-from rayrdma.actors.replicated.node.transport import Transport, require_transport, validated_transport
-from rayrdma.actors.replicated.outside.context import running_machine
-from rayrdma.actors.replicated.outside.task_variables import check_no_task_credentials
-from rayrdma.actors.replicated.persistence.pool_replay import is_stored
-from rayrdma.actors.replicated.persistence.storage_config import (
+from rayrdma.framework.directory.existing import check_not_constructing, construction_lock, find_existing
+from rayrdma.framework.directory.lookup import build_actor_spec
+from rayrdma.framework.directory.name_lock import ConstructionLock
+from rayrdma.framework.directory.namespaces import resolve_namespace
+from rayrdma.framework.directory.ray_client import run_in_cluster
+from rayrdma.framework.directory.ray_proxy import check_ray_name_is_free, publish_proxy
+from rayrdma.framework.earlier.added_fields import EARLIER_FORMS
+from rayrdma.framework.earlier.names import pool_of_stored_code
+from rayrdma.framework.node.shared_credentials import hide_credentials
+from rayrdma.framework.node.transport import Transport, require_transport, validated_transport
+from rayrdma.framework.outside.context import running_machine
+from rayrdma.framework.outside.task_variables import check_no_task_credentials
+from rayrdma.framework.persistence.pool_replay import is_stored
+from rayrdma.framework.persistence.storage_config import (
     check_seconds_options,
     check_storage_path,
     resolve_storage,
 )
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, NotRestored, Storage
-from rayrdma.actors.replicated.spec.limits import shape_for, state_capacity_bytes
-from rayrdma.actors.replicated.spec.names import check_actor_name, full_name
-from rayrdma.actors.replicated.spec.own_variables import may_be_secret
-from rayrdma.actors.replicated.spec.ray_options import NodeAffinity, apply_ray_options, node_affinity
-from rayrdma.actors.replicated.spec.settings import Settings
-from rayrdma.clusters.needs import NODE_ID_LABEL
-from rayrdma.legacy import pool_of_stored_code
+from rayrdma.framework.spec.actor_spec import ActorSpec, NotRestored, Storage
+from rayrdma.framework.spec.limits import shape_for, state_capacity_bytes
+from rayrdma.framework.spec.names import check_actor_name, full_name
+from rayrdma.framework.spec.own_variables import may_be_secret
+from rayrdma.framework.spec.ray_options import NodeAffinity, apply_ray_options, node_affinity
+from rayrdma.framework.spec.settings import Settings
+from rayrdma.framework.storage.paths import storage_path_of
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.process_state import per_process
-from rayrdma.replication.consensus.interface import StateTooLarge
-from rayrdma.replication.coroutines.construction import ConstructionLoop
-from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, pooled_class_key
-from rayrdma.replication.pools.member_table import MAX_MEMBER_BYTES
-from rayrdma.replication.serde.added_fields import EARLIER_FORMS
-from rayrdma.replication.serde.instance import pack_initial_state
-from rayrdma.replication.serde.state import dump_with_code
-from rayrdma.replication.serde.values import check_copyable, check_globals
-from rayrdma.replication.state_machine.context import forbid_in_method, in_replicated_method
-from rayrdma.storage.paths import storage_path_of
+from rayrdma.system.needs import NODE_ID_LABEL
+from rayrdma.system.ray_support.nodes import first_nodes
 
 logger = logging.getLogger(__name__)
 

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any
 
 from ray.actor import ActorClass
 
-from rayrdma.actors.ray_support.ray_private import is_called_by_ray_remote, is_validated_by_serve
-from rayrdma.actors.replicated.api.generics import ClassLike, Generic, T_co
+from rayrdma.framework.api.generics import ClassLike, Generic, T_co
+from rayrdma.framework.core.state_machine.methods import CALLABLE_SPECIAL_METHODS
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.state_machine.methods import CALLABLE_SPECIAL_METHODS
+from rayrdma.system.ray_support.ray_private import is_called_by_ray_remote, is_validated_by_serve
 
 CALLED_ON_A_BASE = CALLABLE_SPECIAL_METHODS | {"__init__", "__post_init__"}
 """The special methods that resolve to the undecorated class, as in ``Base.__init__(self)``."""

@@ -15,17 +15,17 @@ from typing import Any
 
 import msgspec
 
-from rayrdma.actors.replicated.caller.lost_actors import ACTOR_GONE_ERRORS, is_final
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
-from rayrdma.actors.replicated.caller.refs.pooled_ref import MOVE_POLL_INTERVAL_S, require_here
-from rayrdma.actors.replicated.caller.sessions.blocking import result
-from rayrdma.actors.replicated.common import background_failures
-from rayrdma.actors.replicated.common.loop_thread import LoopThread
-from rayrdma.actors.replicated.common.threads import exit_as_error, prepare_for_shutdown
-from rayrdma.actors.replicated.directory.recovery import resolve
+from rayrdma.framework.caller.lost_actors import ACTOR_GONE_ERRORS, is_final
+from rayrdma.framework.caller.refs.actor_ref import ActorRef
+from rayrdma.framework.caller.refs.pooled_ref import MOVE_POLL_INTERVAL_S, require_here
+from rayrdma.framework.caller.sessions.blocking import result
+from rayrdma.framework.common import background_failures
+from rayrdma.framework.common.loop_thread import LoopThread
+from rayrdma.framework.common.threads import exit_as_error, prepare_for_shutdown
+from rayrdma.framework.core.consensus.waits import WaitCall, digest_of
+from rayrdma.framework.core.pools.member_table import NotHere
+from rayrdma.framework.directory.recovery import resolve
 from rayrdma.process_state import per_process
-from rayrdma.replication.consensus.waits import WaitCall, digest_of
-from rayrdma.replication.pools.member_table import NotHere
 
 MIN_BACKOFF_S, MAX_BACKOFF_S = 0.2, 5.0
 """The bounds of the retry delay after a failure. The delay doubles with each consecutive failure."""

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from typing import Any, cast
 
-from rayrdma.actors.replicated.api.call_targets import resolve_call_target
-from rayrdma.actors.replicated.api.handle import Handle, Method
-from rayrdma.actors.replicated.caller.lost_actors import ACTOR_GONE_ERRORS, can_restore
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
-from rayrdma.actors.replicated.caller.refs.pooled_ref import PooledRef, PoolRef
-from rayrdma.actors.replicated.caller.sessions.object_arguments import fetch_arguments
+from rayrdma.framework.api.call_targets import resolve_call_target
+from rayrdma.framework.api.handle import Handle, Method
+from rayrdma.framework.caller.lost_actors import ACTOR_GONE_ERRORS, can_restore
+from rayrdma.framework.caller.refs.actor_ref import ActorRef
+from rayrdma.framework.caller.refs.pooled_ref import PooledRef, PoolRef
+from rayrdma.framework.caller.sessions.object_arguments import fetch_arguments
+from rayrdma.framework.core.consensus.interface import TRANSACTION
+from rayrdma.framework.core.pools.member_table import NotHere
+from rayrdma.framework.core.serde.calls import unpack
+from rayrdma.framework.core.state_machine.context import in_replicated_method
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.interface import TRANSACTION
-from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.serde.calls import unpack
-from rayrdma.replication.state_machine.context import in_replicated_method
 
 
 def transaction(*calls: Any, timeout: float | None = None) -> list[Any]:

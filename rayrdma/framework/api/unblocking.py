@@ -9,12 +9,12 @@ from typing import Any
 import ray
 from ray.exceptions import GetTimeoutError, RayActorError, RayError
 
-from rayrdma.actors.ray_support.head import head
-from rayrdma.actors.ray_support.nodes import actors_of
-from rayrdma.actors.replicated.caller.refs.ray_actors import gateways_of
-from rayrdma.actors.replicated.replica.blocked_leader import RunningCall
+from rayrdma.framework.caller.refs.ray_actors import gateways_of
+from rayrdma.framework.replica.blocked_leader import RunningCall
 from rayrdma.model.errors import UsageError
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.ray_support.head import head
+from rayrdma.system.ray_support.nodes import actors_of
+from rayrdma.system.steady_clock import monotonic
 
 QUERY_TIMEOUT_S = 2.0
 """How long the Ray actors have to respond. The leader's own does not, if the call holds the GIL."""

@@ -18,32 +18,32 @@ from typing import Any
 import ray
 from ray.exceptions import GetTimeoutError, RayError
 
-from rayrdma.actors.replicated.caller.call_router import CallRouter
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
-from rayrdma.actors.replicated.caller.refs.pooled_ref import PooledRef, pool_of
-from rayrdma.actors.replicated.caller.refs.ray_actors import gateways_of, hosts_leader
-from rayrdma.actors.replicated.code.bundle import ClassCode, bundle_upgrade, check_not_rolled_back, read_code
-from rayrdma.actors.replicated.code.class_inspection import check_supports_event_loop, methods_of
-from rayrdma.actors.replicated.code.deadline_check import check_deadlines
-from rayrdma.actors.replicated.code.migrations import Superseded, migrate_of
-from rayrdma.actors.replicated.common.background_failures import describe
-from rayrdma.actors.replicated.common.ray_tasks import get_result
-from rayrdma.actors.replicated.directory.name_lock import UpgradeLock
-from rayrdma.actors.replicated.directory.recovery import router_for
-from rayrdma.actors.replicated.node.errors import ActorStopped
-from rayrdma.actors.replicated.outside.task_variables import check_no_task_credentials
-from rayrdma.actors.replicated.spec.limits import shape_for
-from rayrdma.actors.replicated.spec.settings import Settings
+from rayrdma.framework.caller.call_router import CallRouter
+from rayrdma.framework.caller.refs.actor_ref import ActorRef
+from rayrdma.framework.caller.refs.pooled_ref import PooledRef, pool_of
+from rayrdma.framework.caller.refs.ray_actors import gateways_of, hosts_leader
+from rayrdma.framework.code.bundle import ClassCode, bundle_upgrade, check_not_rolled_back, read_code
+from rayrdma.framework.code.class_inspection import check_supports_event_loop, methods_of
+from rayrdma.framework.code.deadline_check import check_deadlines
+from rayrdma.framework.code.migrations import Superseded, migrate_of
+from rayrdma.framework.common.background_failures import describe
+from rayrdma.framework.common.ray_tasks import get_result
+from rayrdma.framework.core.consensus.interface import UPGRADE
+from rayrdma.framework.core.coroutines.upgrade import CannotRunAgain, CarryOver, MidRound
+from rayrdma.framework.core.pools.member_record import PooledClass
+from rayrdma.framework.core.pools.pool_machine import MAX_POOL_MEMBERS
+from rayrdma.framework.core.serde.calls import pack, unpack
+from rayrdma.framework.core.serde.values import load
+from rayrdma.framework.core.state_machine.snapshot_format import split_snapshot
+from rayrdma.framework.directory.name_lock import UpgradeLock
+from rayrdma.framework.directory.recovery import router_for
+from rayrdma.framework.node.errors import ActorStopped
+from rayrdma.framework.outside.task_variables import check_no_task_credentials
+from rayrdma.framework.spec.limits import shape_for
+from rayrdma.framework.spec.settings import Settings
 from rayrdma.model.errors import EnvironmentProblem, UsageError, require_flags
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.interface import UPGRADE
-from rayrdma.replication.coroutines.upgrade import CannotRunAgain, CarryOver, MidRound
-from rayrdma.replication.pools.member_record import PooledClass
-from rayrdma.replication.pools.pool_machine import MAX_POOL_MEMBERS
-from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.snapshot_format import split_snapshot
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.steady_clock import monotonic
 from rayrdma.version import VERSION
 
 LIVENESS_INTERVAL_S = 1.0

@@ -18,8 +18,8 @@ from typing import Any, TypeVar
 import ray
 from ray.exceptions import GetTimeoutError, RayError, RayTaskError
 
-from rayrdma.actors.replicated.caller.async_order import AsyncCallOrder
-from rayrdma.actors.replicated.caller.lost_actors import (
+from rayrdma.framework.caller.async_order import AsyncCallOrder
+from rayrdma.framework.caller.lost_actors import (
     ACTOR_GONE_ERRORS,
     NOT_IN_POOL_ERRORS,
     RECOVERABLE_ERRORS,
@@ -28,40 +28,40 @@ from rayrdma.actors.replicated.caller.lost_actors import (
     probe,
     reraise_if_from_method,
 )
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
-from rayrdma.actors.replicated.caller.refs.suspended_results import collect_result
-from rayrdma.actors.replicated.caller.remote.handle_queue import HandleQueue
-from rayrdma.actors.replicated.caller.remote.object_ref import DirectObjectRef
-from rayrdma.actors.replicated.caller.remote.ray_hooks import has_hooks
-from rayrdma.actors.replicated.caller.remote.sender import sender
-from rayrdma.actors.replicated.caller.remote.without_hooks import prepare_relaying, relayed_refs
-from rayrdma.actors.replicated.caller.sessions.abandoned_calls import seconds_until
-from rayrdma.actors.replicated.caller.sessions.blocking import result
-from rayrdma.actors.replicated.caller.sessions.object_arguments import (
+from rayrdma.framework.caller.refs.actor_ref import ActorRef
+from rayrdma.framework.caller.refs.suspended_results import collect_result
+from rayrdma.framework.caller.remote.handle_queue import HandleQueue
+from rayrdma.framework.caller.remote.object_ref import DirectObjectRef
+from rayrdma.framework.caller.remote.ray_hooks import has_hooks
+from rayrdma.framework.caller.remote.sender import sender
+from rayrdma.framework.caller.remote.without_hooks import prepare_relaying, relayed_refs
+from rayrdma.framework.caller.sessions.abandoned_calls import seconds_until
+from rayrdma.framework.caller.sessions.blocking import result
+from rayrdma.framework.caller.sessions.object_arguments import (
     Arguments,
     fetch_arguments,
     fetch_arguments_async,
     has_object_refs,
     with_nested_values,
 )
-from rayrdma.actors.replicated.caller.sessions.suspended_calls import wait_for_result
-from rayrdma.actors.replicated.common.fork_hooks import forks
-from rayrdma.actors.replicated.common.threads import in_new_thread
-from rayrdma.actors.replicated.outside.step_context import blocked_actor, forbid_own_actor
-from rayrdma.model.cached import cached_property
-from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.consensus.interface import CALL_ID, CLASS_VERSION, TICK
-from rayrdma.replication.coroutines.protocol import THROUGH_RAY, CallSuspended, Tick
-from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.serde.calls import unpack
-from rayrdma.replication.serde.inputs import pack_settled
-from rayrdma.replication.state_machine.context import (
+from rayrdma.framework.caller.sessions.suspended_calls import wait_for_result
+from rayrdma.framework.common.fork_hooks import forks
+from rayrdma.framework.common.threads import in_new_thread
+from rayrdma.framework.core.consensus.interface import CALL_ID, CLASS_VERSION, TICK
+from rayrdma.framework.core.coroutines.protocol import THROUGH_RAY, CallSuspended, Tick
+from rayrdma.framework.core.pools.member_table import NotHere
+from rayrdma.framework.core.serde.calls import unpack
+from rayrdma.framework.core.serde.inputs import pack_settled
+from rayrdma.framework.core.state_machine.context import (
     call_within_pool,
     current_context,
     forbid_call_in_method,
     in_replicated_method,
 )
-from rayrdma.steady_clock import monotonic
+from rayrdma.framework.outside.step_context import blocked_actor, forbid_own_actor
+from rayrdma.model.cached import cached_property
+from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.system.steady_clock import monotonic
 
 T = TypeVar("T")
 VERSION_READ_TIMEOUT_S = 2.0

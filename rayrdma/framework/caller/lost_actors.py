@@ -7,14 +7,14 @@ import contextlib
 import ray
 from ray.exceptions import ActorDiedError, ActorUnschedulableError
 
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
-from rayrdma.actors.replicated.caller.refs.pooled_ref import MoveFailed, require_here
-from rayrdma.actors.replicated.common.fork_hooks import forks
-from rayrdma.actors.replicated.node.errors import ActorStopped, MajorityLost
-from rayrdma.replication.consensus.interface import CLASS_VERSION
-from rayrdma.replication.pools.member_table import MISSING_IN_POOL_MARKER, NotHere
-from rayrdma.replication.serde.calls import MISSING_CODE_ERRORS, NO_ARGUMENTS
-from rayrdma.storage.journal import Moved
+from rayrdma.framework.caller.refs.actor_ref import ActorRef
+from rayrdma.framework.caller.refs.pooled_ref import MoveFailed, require_here
+from rayrdma.framework.common.fork_hooks import forks
+from rayrdma.framework.core.consensus.interface import CLASS_VERSION
+from rayrdma.framework.core.pools.member_table import MISSING_IN_POOL_MARKER, NotHere
+from rayrdma.framework.core.serde.calls import MISSING_CODE_ERRORS, NO_ARGUMENTS
+from rayrdma.framework.node.errors import ActorStopped, MajorityLost
+from rayrdma.framework.storage.journal import Moved
 
 ACTOR_GONE_ERRORS = ActorDiedError, ActorUnschedulableError, MajorityLost
 """The errors that a call raises if its actor's processes are gone. The call may have been executed."""

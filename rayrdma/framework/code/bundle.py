@@ -28,24 +28,24 @@ from typing import Any
 import cloudpickle
 import msgspec
 
-from rayrdma.actors.replicated.code.captured_values import captured_digest, dumps_current, with_content_class_id
-from rayrdma.actors.replicated.code.class_inspection import Returns, async_methods_of, returns_of
-from rayrdma.actors.replicated.code.converted_names import conversions_in
-from rayrdma.actors.replicated.code.data_files import DataFile, are_replaced, find_data_files, with_history
-from rayrdma.actors.replicated.code.migrations import Migration, is_due, migrate_of, migrations_of
-from rayrdma.actors.replicated.code.packages import bundled_package, find_spec, is_user_module, package_of
-from rayrdma.actors.replicated.code.shipped_modules import Outdated, Source, absent_actors, is_being_imported
-from rayrdma.legacy import accepts_old_names
-from rayrdma.linux_constants import CLOCK_BOOTTIME
+from rayrdma.framework.code.captured_values import captured_digest, dumps_current, with_content_class_id
+from rayrdma.framework.code.class_inspection import Returns, async_methods_of, returns_of
+from rayrdma.framework.code.converted_names import conversions_in
+from rayrdma.framework.code.data_files import DataFile, are_replaced, find_data_files, with_history
+from rayrdma.framework.code.migrations import Migration, is_due, migrate_of, migrations_of
+from rayrdma.framework.code.packages import bundled_package, find_spec, is_user_module, package_of
+from rayrdma.framework.code.shipped_modules import Outdated, Source, absent_actors, is_being_imported
+from rayrdma.framework.core.consensus.interface import CodeUnavailable
+from rayrdma.framework.core.serde.definitions import is_importable
+from rayrdma.framework.core.serde.digest import digest
+from rayrdma.framework.core.serde.file_names import keep_file_names
+from rayrdma.framework.core.serde.state import dump_with_code
+from rayrdma.framework.core.serde.values import MSGPACK_TYPES
+from rayrdma.framework.earlier.added_fields import hashed_without
+from rayrdma.framework.earlier.names import accepts_old_names
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE, Record
-from rayrdma.replication.consensus.interface import CodeUnavailable
-from rayrdma.replication.serde.added_fields import hashed_without
-from rayrdma.replication.serde.definitions import is_importable
-from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.file_names import keep_file_names
-from rayrdma.replication.serde.state import dump_with_code
-from rayrdma.replication.serde.values import MSGPACK_TYPES
+from rayrdma.system.linux_constants import CLOCK_BOOTTIME
 
 LARGE_PICKLE_BYTES = 1 << 14
 """The pickle size from which it is faster to filter out installed modules first than to search for every name."""
@@ -90,7 +90,7 @@ class ClassCode(Record, frozen=True):
         waits: the names of the async methods.
         data_files: the files that the modules name, which come from a job.
         removed: the modules that only earlier versions had. The actor's job may still have their files.
-        has_old_names: whether the actor's code may use the names in `rayrdma.legacy`. That is the default, because
+        has_old_names: whether the actor's code may use the names in `earlier.names`. That is the default, because
             releases up to 0.5.0 did not store this field.
         migrations: those that the state has behind it under this version, oldest first. Use `past_migrations`.
         replaces: the ``version`` for which the upgrade to this one was prepared; empty for a new actor.

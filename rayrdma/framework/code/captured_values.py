@@ -14,10 +14,10 @@ from typing import Any
 
 import cloudpickle
 
-from rayrdma.replication.serde import pickling
-from rayrdma.replication.serde.definitions import decompose_definition, is_by_value, used_globals
-from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.state import dump_with_code
+from rayrdma.framework.core.serde import pickling
+from rayrdma.framework.core.serde.definitions import decompose_definition, is_by_value, used_globals
+from rayrdma.framework.core.serde.digest import digest
+from rayrdma.framework.core.serde.state import dump_with_code
 
 
 def captured_digest(cls: type, pickled: bytes, current: bool) -> str:

@@ -8,11 +8,10 @@ from functools import lru_cache
 from math import inf
 from typing import Any, TypeAlias
 
-from rayrdma.model.errors import UsageError
-from rayrdma.replication.coroutines.call_table import MAX_SUSPENDED_CALLS
-from rayrdma.replication.serde.awaitables import PRIMITIVE_TYPES
-from rayrdma.replication.serde.definitions import used_globals
-from rayrdma.replication.state_machine.methods import (
+from rayrdma.framework.core.coroutines.call_table import MAX_SUSPENDED_CALLS
+from rayrdma.framework.core.serde.awaitables import PRIMITIVE_TYPES
+from rayrdma.framework.core.serde.definitions import used_globals
+from rayrdma.framework.core.state_machine.methods import (
     async_method,
     function_of,
     is_callable_name,
@@ -21,6 +20,7 @@ from rayrdma.replication.state_machine.methods import (
     offers_async_methods,
     uses_event_loop,
 )
+from rayrdma.model.errors import UsageError
 
 Returns: TypeAlias = tuple[tuple[str, int], ...]
 """The members that do not return one ObjectRef, each with its ``num_returns``, `PROPERTY` or `GENERATOR`."""

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from functools import lru_cache
 from types import CodeType, FunctionType
 
-from rayrdma.replication.serde.refusals import warn_safely
+from rayrdma.framework.core.serde.refusals import warn_safely
 
 WAITING_METHODS = {
     **{name: {"wait", "wait_for"} for name in ("Barrier", "Condition", "Event")},

@@ -13,10 +13,10 @@ from typing import Any
 
 from cloudpickle import cloudpickle
 
+from rayrdma.framework.core.serde.payloads import mentions
+from rayrdma.framework.core.serde.state import dump_with_code
+from rayrdma.framework.core.state_machine.outbox import Outbox
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.serde.payloads import mentions
-from rayrdma.replication.serde.state import dump_with_code
-from rayrdma.replication.state_machine.outbox import Outbox
 
 FOREIGN_CODE_MESSAGE = (
     "lambdas, and classes and functions defined in a script, run only under the Python version that stored them"
@@ -110,6 +110,6 @@ def check_no_foreign_code(data: bytes) -> bytes:
 
 def _stored_by_another_python(*args: Any, **kwargs: Any) -> None:
     # Imported here because this stub runs with the globals of the function that it replaces.
-    from rayrdma.actors.replicated.code.cross_version import FOREIGN_CODE_MESSAGE
+    from rayrdma.framework.code.cross_version import FOREIGN_CODE_MESSAGE
 
     raise SystemExit(FOREIGN_CODE_MESSAGE)

@@ -9,7 +9,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import NamedTuple
 
-from rayrdma.actors.replicated.code.shipped_modules import Source, file_checksum, import_root, local_root
+from rayrdma.framework.code.shipped_modules import Source, file_checksum, import_root, local_root
 
 LOCATORS = "__file__", "__path__", "importlib", "pkgutil"
 """Code that has none of these words does not look for files beside its modules."""

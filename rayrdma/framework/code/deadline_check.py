@@ -17,7 +17,7 @@ from itertools import pairwise, repeat
 from types import CodeType, FunctionType
 from typing import NamedTuple
 
-from rayrdma.actors.replicated.determinism.clock import MONOTONIC_CLOCKS
+from rayrdma.framework.determinism.clock import MONOTONIC_CLOCKS
 from rayrdma.model.errors import UsageError
 
 _Method = ast.FunctionDef | ast.AsyncFunctionDef

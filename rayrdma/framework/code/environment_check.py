@@ -19,9 +19,9 @@ from os import chdir, environ, fsdecode, getcwd  # the real ones even in a simul
 from types import FrameType, FunctionType, ModuleType
 from typing import Any
 
-from rayrdma.actors.replicated.code.packages import is_installed, package_of
-from rayrdma.actors.replicated.determinism.callers import CONSTRUCTOR_MODULE
-from rayrdma.actors.replicated.determinism.patches import Patch, PatchGroup, replace_attribute
+from rayrdma.framework.code.packages import is_installed, package_of
+from rayrdma.framework.determinism.callers import CONSTRUCTOR_MODULE
+from rayrdma.framework.determinism.patches import Patch, PatchGroup, replace_attribute
 from rayrdma.model.errors import UsageError
 
 _hash = builtins.hash

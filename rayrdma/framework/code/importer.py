@@ -16,26 +16,26 @@ from types import ModuleType
 import cloudpickle
 import msgspec
 
-from rayrdma.actors.replicated.code.bundle import NO_CODE, ClassCode, check_same_modules, read_code
-from rayrdma.actors.replicated.code.data_files import DataFile, upgrade_problem
-from rayrdma.actors.replicated.code.masked_files import MaskedFiles, mask_outdated
-from rayrdma.actors.replicated.code.migrations import Superseded
-from rayrdma.actors.replicated.code.ray_guard import install_ray_guard
-from rayrdma.actors.replicated.code.relative_paths import stale_relative_path
-from rayrdma.actors.replicated.code.result_check import check_results
-from rayrdma.actors.replicated.code.shipped_modules import ShippedModules, Source
-from rayrdma.actors.replicated.code.stray_threads import install_thread_guard
-from rayrdma.actors.replicated.determinism.install import install
-from rayrdma.actors.replicated.determinism.outdated_files import OUTDATED_PATHS
-from rayrdma.actors.replicated.determinism.torch_generator import dedicate_process
-from rayrdma.legacy import accept_old_names
+from rayrdma.framework.code.bundle import NO_CODE, ClassCode, check_same_modules, read_code
+from rayrdma.framework.code.data_files import DataFile, upgrade_problem
+from rayrdma.framework.code.masked_files import MaskedFiles, mask_outdated
+from rayrdma.framework.code.migrations import Superseded
+from rayrdma.framework.code.ray_guard import install_ray_guard
+from rayrdma.framework.code.relative_paths import stale_relative_path
+from rayrdma.framework.code.result_check import check_results
+from rayrdma.framework.code.shipped_modules import ShippedModules, Source
+from rayrdma.framework.code.stray_threads import install_thread_guard
+from rayrdma.framework.core.consensus.interface import CodeUnavailable
+from rayrdma.framework.core.pools.members import ClassLoader
+from rayrdma.framework.core.serde.conversion import set_migrates
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.earlier_code import ShippedVersions
+from rayrdma.framework.determinism.install import install
+from rayrdma.framework.determinism.outdated_files import OUTDATED_PATHS
+from rayrdma.framework.determinism.torch_generator import dedicate_process
+from rayrdma.framework.earlier.names import accept_old_names
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.interface import CodeUnavailable
-from rayrdma.replication.pools.members import ClassLoader
-from rayrdma.replication.serde.conversion import set_migrates
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.earlier_code import ShippedVersions
 
 MAX_CACHED_CLASSES = 1_024
 """The number of a pool's classes that are cached after being loaded."""

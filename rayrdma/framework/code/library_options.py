@@ -8,7 +8,7 @@ from functools import partial
 from operator import attrgetter
 from typing import Any
 
-from rayrdma.replication.serde.process_settings import Setting
+from rayrdma.framework.core.serde.process_settings import Setting
 
 _REMEDY = "set it in each method that needs it, and restore it before the method returns or awaits"
 _ACCESSORS = {

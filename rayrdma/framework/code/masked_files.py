@@ -12,10 +12,10 @@ from pathlib import Path
 from tempfile import mkdtemp
 from typing import NamedTuple
 
-from rayrdma.actors.process.sweeper import create_swept_directory
-from rayrdma.actors.replicated.code.data_files import DataFile, find_outdated
-from rayrdma.actors.replicated.code.shipped_modules import VIEW_PREFIX, import_root
-from rayrdma.actors.replicated.outside.context import outside_method
+from rayrdma.framework.code.data_files import DataFile, find_outdated
+from rayrdma.framework.code.shipped_modules import VIEW_PREFIX, import_root
+from rayrdma.framework.outside.context import outside_method
+from rayrdma.system.process.sweeper import create_swept_directory
 
 PLACEHOLDER = "this node's copy predates an upgrade; restart the actor from the new release\n"
 """What the superuser, whom no mode stops, reads instead of such a file."""

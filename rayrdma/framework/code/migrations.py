@@ -13,11 +13,11 @@ from itertools import pairwise
 from types import FunctionType, ModuleType
 from typing import Any, TypeAlias
 
-from rayrdma.actors.replicated.code.packages import is_installed
+from rayrdma.framework.code.packages import is_installed
+from rayrdma.framework.core.coroutines.frames.code_index import with_nested
+from rayrdma.framework.core.serde.definitions import decompose_definition, used_globals
+from rayrdma.framework.core.serde.digest import MARSHAL_TYPES, digest
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.coroutines.frames.code_index import with_nested
-from rayrdma.replication.serde.definitions import decompose_definition, used_globals
-from rayrdma.replication.serde.digest import MARSHAL_TYPES, digest
 
 Migration: TypeAlias = tuple[bytes, bytes]
 """A digest of a ``migrate`` method, and one of the functions and constants that it uses, or empty bytes for none."""

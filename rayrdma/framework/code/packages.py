@@ -11,7 +11,7 @@ from importlib.machinery import EXTENSION_SUFFIXES, ModuleSpec, PathFinder
 from pkgutil import get_importer
 from types import FunctionType, ModuleType
 
-from rayrdma.actors.replicated.code.shipped_modules import finder_of
+from rayrdma.framework.code.shipped_modules import finder_of
 
 INSTALL_DIRECTORIES = "site-packages", "dist-packages"
 

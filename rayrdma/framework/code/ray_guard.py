@@ -13,18 +13,18 @@ from pkgutil import resolve_name
 from types import ModuleType
 from typing import Any, NamedTuple, NoReturn
 
-from rayrdma.actors.replicated.code.shipped_modules import deferred_at_import
-from rayrdma.actors.replicated.determinism.patches import Patch, PatchGroup, replace_attribute
-from rayrdma.actors.replicated.outside.context import begin_effect, outside_method
-from rayrdma.actors.replicated.outside.step_context import IN_STEPS, blocked_actor
-from rayrdma.model.errors import UsageError
-from rayrdma.replication.state_machine.context import (
+from rayrdma.framework.code.shipped_modules import deferred_at_import
+from rayrdma.framework.core.state_machine.context import (
     current_context,
     forbid_in_method,
     in_replicated_method,
     may_call_outside,
     predates_steps,
 )
+from rayrdma.framework.determinism.patches import Patch, PatchGroup, replace_attribute
+from rayrdma.framework.outside.context import begin_effect, outside_method
+from rayrdma.framework.outside.step_context import IN_STEPS, blocked_actor
+from rayrdma.model.errors import UsageError
 
 IN_METHODS = {
     "ray.get": "blocking.get",
@@ -86,7 +86,7 @@ def redirected(path: str, real: Callable[..., Any]) -> Callable[..., Any]:
 @cache
 def replacement_for(path: str) -> Any:
     """Return what a method gets in place of one of the functions in `IN_METHODS`."""
-    return resolve_name(f"rayrdma.actors.replicated.outside.{IN_METHODS[path]}")
+    return resolve_name(f"rayrdma.framework.outside.{IN_METHODS[path]}")
 
 
 def _as_effect(path: str, real: Callable[..., Any]) -> Callable[..., Any]:
@@ -123,7 +123,7 @@ def _ray_patches(ray: ModuleType) -> Iterator[Patch]:
         # A class that did `from ray import get` looks it up in the defining module when it is unpickled.
         if isinstance(owner, ModuleType):
             yield replace_attribute(sys.modules[function.__module__], name, function)
-    head_requests = import_module("rayrdma.actors.ray_support.head_requests")  # it imports Ray
+    head_requests = import_module("rayrdma.system.ray_support.head_requests")  # it imports Ray
     for replacement in head_requests.export_replacements():
         yield replace_attribute(*replacement)
 

@@ -12,8 +12,8 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from rayrdma.actors.replicated.code.data_files import LOCATORS, named_files, path_parts
-from rayrdma.actors.replicated.code.shipped_modules import Source, file_checksum, import_root
+from rayrdma.framework.code.data_files import LOCATORS, named_files, path_parts
+from rayrdma.framework.code.shipped_modules import Source, file_checksum, import_root
 
 _JOINING_METHODS = "joinpath", "with_name", "glob", "rglob"
 _PATH_CALLS = "Path", "PurePath", "join", "abspath", "realpath", "listdir", "scandir", "walk"

@@ -10,14 +10,14 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from pkgutil import resolve_name
 
-from rayrdma.actors.replicated.code.bundle import ClassCode, definitions_in, read_code, words_in
-from rayrdma.actors.replicated.code.shipped_modules import finder_of
+from rayrdma.framework.code.bundle import ClassCode, definitions_in, read_code, words_in
+from rayrdma.framework.code.shipped_modules import finder_of
+from rayrdma.framework.core.coroutines.named_calls import fingerprints
+from rayrdma.framework.core.serde.calls import MISSING_CODE_ERRORS, Raised, may_import, with_names
+from rayrdma.framework.core.serde.values import load
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.blobs.pickles import without_buffers
-from rayrdma.replication.coroutines.named_calls import fingerprints
-from rayrdma.replication.serde.calls import MISSING_CODE_ERRORS, Raised, may_import, with_names
-from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.transports.blobs.pickles import without_buffers
 
 
 def check_results(machine: ActorMachine, use_new: Callable[[], object], use_old: Callable[[], object]) -> None:

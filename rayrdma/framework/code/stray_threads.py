@@ -23,12 +23,12 @@ from types import FrameType, FunctionType, ModuleType
 from typing import Any
 from weakref import WeakSet
 
-from rayrdma.actors.replicated.outside.context import IN_METHODS_THREAD
-from rayrdma.replication.serde.values import MSGPACK_TYPES
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.context import current_context
-from rayrdma.replication.state_machine.events import Hook, get_hook
-from rayrdma.replication.state_machine.execution import Execution, StrayThreads
+from rayrdma.framework.core.serde.values import MSGPACK_TYPES
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.context import current_context
+from rayrdma.framework.core.state_machine.events import Hook, get_hook
+from rayrdma.framework.core.state_machine.execution import Execution, StrayThreads
+from rayrdma.framework.outside.context import IN_METHODS_THREAD
 
 MAX_DEPTH = 8
 """How many references are followed from a thread, and from the instance, in search of a common object."""

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from functools import partial
 
-from rayrdma.actors.replicated.code.bundle import ClassCode
-from rayrdma.actors.replicated.code.importer import BundleImporter, make_class_loader
-from rayrdma.actors.replicated.common.subprocess_call import call_in_subprocess
-from rayrdma.replication.consensus.interface import NO_STATE, UPGRADE, Moment
-from rayrdma.replication.coroutines.machine import CoroutineMachine
-from rayrdma.replication.serde.values import load
+from rayrdma.framework.code.bundle import ClassCode
+from rayrdma.framework.code.importer import BundleImporter, make_class_loader
+from rayrdma.framework.common.subprocess_call import call_in_subprocess
+from rayrdma.framework.core.consensus.interface import NO_STATE, UPGRADE, Moment
+from rayrdma.framework.core.coroutines.machine import CoroutineMachine
+from rayrdma.framework.core.serde.values import load
 from rayrdma.version import FORMAT
 
 DRY_RUN_MOMENT = Moment(1, 1, key=b"dry run", format=FORMAT)

@@ -18,11 +18,11 @@ from typing import Any
 
 import ray
 
-from rayrdma.actors.ray_support import ray_private
-from rayrdma.actors.ray_support.ray_private import GLOBAL_WORKER, RUN_SETUP_HOOK, SETUP_HOOK_VARIABLE
-from rayrdma.actors.replicated.code import shipped_modules
-from rayrdma.actors.replicated.code.bundle import ClassCode
-from rayrdma.actors.replicated.code.shipped_modules import Outdated, ShippedModules, Source, deferred_at_import
+from rayrdma.framework.code import shipped_modules
+from rayrdma.framework.code.bundle import ClassCode
+from rayrdma.framework.code.shipped_modules import Outdated, ShippedModules, Source, deferred_at_import
+from rayrdma.system.ray_support import ray_private
+from rayrdma.system.ray_support.ray_private import GLOBAL_WORKER, RUN_SETUP_HOOK, SETUP_HOOK_VARIABLE
 
 USER_HOOK_VARIABLE = "RAYRDMA_USER_SETUP_HOOK"
 """Holds the job's own ``worker_process_setup_hook``, whose place ours takes."""

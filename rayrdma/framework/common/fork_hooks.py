@@ -14,9 +14,9 @@ from weakref import WeakSet
 
 import ray
 
+from rayrdma.framework.core.serde import collector
 from rayrdma.model.errors import UsageError
 from rayrdma.process_state import per_process
-from rayrdma.replication.serde import collector
 
 FORK_REMEDY = "start the process with the 'spawn' method, or gunicorn without --preload"
 

@@ -26,11 +26,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NoReturn
 
-from rayrdma.actors.ray_support.memory_monitor import free_ram_bytes
-from rayrdma.actors.replicated.common.memory_file import create_memory_file
-from rayrdma.actors.replicated.common.scheduler import NEVER, Job
-from rayrdma.clusters.capacity import private_bytes
-from rayrdma.linux_constants import O_PATH
+from rayrdma.framework.common.memory_file import create_memory_file
+from rayrdma.framework.common.scheduler import NEVER, Job
+from rayrdma.system.capacity import private_bytes
+from rayrdma.system.linux_constants import O_PATH
+from rayrdma.system.ray_support.memory_monitor import free_ram_bytes
 
 FREE_MEMORY_FACTOR = 4
 """A process forks only if this multiple of its private memory is free. Several replicas may fork at once, and each

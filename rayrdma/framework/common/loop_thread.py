@@ -9,8 +9,8 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from typing import Any
 
-from rayrdma.actors.replicated.common.loop_inbox import LoopInbox
-from rayrdma.steady_clock import monotonic
+from rayrdma.framework.common.loop_inbox import LoopInbox
+from rayrdma.system.steady_clock import monotonic
 
 
 class LoopThread:

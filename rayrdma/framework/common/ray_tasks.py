@@ -8,7 +8,7 @@ from typing import Any
 import ray
 from ray.exceptions import RayTaskError
 
-from rayrdma.actors.ray_support.head import get
+from rayrdma.system.ray_support.head import get
 
 ray_method = inspect.unwrap(ray.method)
 """The original ``ray.method``. Under Ray Client, the wrapped decorator rejects some of the options that we use."""

@@ -18,11 +18,11 @@ from bisect import insort
 from collections import deque
 from collections.abc import Callable
 
-from rayrdma.actors.replicated.common import background_failures
-from rayrdma.actors.replicated.common.threads import prepare_for_shutdown
+from rayrdma.framework.common import background_failures
+from rayrdma.framework.common.threads import prepare_for_shutdown
 from rayrdma.interrupts import InterruptSafe
 from rayrdma.process_state import per_process
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.steady_clock import monotonic
 
 NEVER = math.inf
 """The delay of a job that does not run again unless `Job.run_in` is called."""

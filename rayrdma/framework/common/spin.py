@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.steady_clock import monotonic
 from rayrdma.transports.packets import yield_cpu
 
 T = TypeVar("T")

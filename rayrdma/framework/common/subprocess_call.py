@@ -16,11 +16,11 @@ from typing import TypeVar
 
 import cloudpickle
 
-from rayrdma.actors.replicated.common.memory_file import create_memory_file
+from rayrdma.framework.common.memory_file import create_memory_file
 
 T = TypeVar("T")
 MAX_STEP_BYTES = 512
-_PROGRAM = "import sys; from rayrdma.actors.replicated.common.subprocess_call import _serve; _serve(int(sys.argv[1]))"
+_PROGRAM = "import sys; from rayrdma.framework.common.subprocess_call import _serve; _serve(int(sys.argv[1]))"
 
 logger = logging.getLogger(__name__)
 _step_file: int | None = None  # the descriptor of the file that names the current step; set only in the child

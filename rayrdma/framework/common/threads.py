@@ -13,8 +13,8 @@ from typing import Any, TypeVar
 
 import ray
 
-from rayrdma.actors.ray_support import ray_private
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.system.ray_support import ray_private
 
 T = TypeVar("T")
 

@@ -5,7 +5,7 @@ Those two yield their core while they spin. The kernel would then let a follower
 
 from __future__ import annotations
 
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.steady_clock import monotonic
 from rayrdma.transports.packets import yield_cpu
 
 SLICE_S = 0.0002

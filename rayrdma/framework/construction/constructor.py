@@ -8,18 +8,18 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, nullcontext
 from typing import Any
 
-from rayrdma.actors.ray_support.variables import with_variables
-from rayrdma.actors.replicated.code.environment_check import refusing_local_dependence
-from rayrdma.actors.replicated.code.stray_threads import end_stray_threads, recording_threads
-from rayrdma.actors.replicated.construction.logging_check import warn_if_logging_is_configured
-from rayrdma.actors.replicated.construction.settings_check import watching_settings
-from rayrdma.actors.replicated.determinism.install import constructing
-from rayrdma.actors.replicated.watch.leftovers import FINALIZER_ADVICE, cancel_finalizers, newest_finalizer
+from rayrdma.framework.code.environment_check import refusing_local_dependence
+from rayrdma.framework.code.stray_threads import end_stray_threads, recording_threads
+from rayrdma.framework.construction.logging_check import warn_if_logging_is_configured
+from rayrdma.framework.construction.settings_check import watching_settings
+from rayrdma.framework.core.coroutines.construction import ConstructionLoop
+from rayrdma.framework.core.serde.finalizers import disarm
+from rayrdma.framework.core.state_machine.execution import THREAD_REMEDY, StrayThreads
+from rayrdma.framework.core.state_machine.methods import offers_async_methods, uses_event_loop
+from rayrdma.framework.determinism.install import constructing
+from rayrdma.framework.watch.leftovers import FINALIZER_ADVICE, cancel_finalizers, newest_finalizer
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.coroutines.construction import ConstructionLoop
-from rayrdma.replication.serde.finalizers import disarm
-from rayrdma.replication.state_machine.execution import THREAD_REMEDY, StrayThreads
-from rayrdma.replication.state_machine.methods import offers_async_methods, uses_event_loop
+from rayrdma.system.ray_support.variables import with_variables
 
 
 @contextmanager

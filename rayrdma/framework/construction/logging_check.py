@@ -9,8 +9,8 @@ from contextlib import contextmanager
 from typing import TypeAlias
 from weakref import WeakSet
 
+from rayrdma.framework.core.serde.refusals import warn_safely
 from rayrdma.process_state import per_process
-from rayrdma.replication.serde.refusals import warn_safely
 
 _Setup: TypeAlias = tuple[int, list[logging.Handler]]
 _checked_classes: WeakSet[type] = per_process(WeakSet)

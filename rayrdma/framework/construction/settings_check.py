@@ -15,13 +15,13 @@ from functools import lru_cache
 from types import FunctionType, ModuleType
 from typing import Any
 
-from rayrdma.actors.replicated.code.library_options import changed_options, read_options
-from rayrdma.actors.replicated.code.packages import is_installed
-from rayrdma.actors.replicated.construction.shared_variables import SharedVariables
+from rayrdma.framework.code.library_options import changed_options, read_options
+from rayrdma.framework.code.packages import is_installed
+from rayrdma.framework.construction.shared_variables import SharedVariables
+from rayrdma.framework.core.serde.decimal_settings import DEFAULT_SETTINGS, keep_settings, settings_of
+from rayrdma.framework.core.serde.process_settings import changed_settings, read_settings
+from rayrdma.framework.core.serde.registered import keeping_serializers
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.serde.decimal_settings import DEFAULT_SETTINGS, keep_settings, settings_of
-from rayrdma.replication.serde.process_settings import changed_settings, read_settings
-from rayrdma.replication.serde.registered import keeping_serializers
 
 _SETS_DECIMAL_CONTEXT = re.compile(r"(?m)^[\w.]+(?: *= *[\w.]*)?(?<=[gs]etcontext)\(|^[\w.]*DefaultContext\.")
 _MAKES_NUMPY_RAISE = re.compile(r"(?m)^[\w.]*seterr\(.*(raise|call)")

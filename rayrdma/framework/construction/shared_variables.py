@@ -14,11 +14,11 @@ from inspect import getattr_static, unwrap
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
-from rayrdma.actors.replicated.code.packages import is_installed, package_of
-from rayrdma.actors.replicated.watch.known import Known, Origin
-from rayrdma.actors.replicated.watch.outside_state import MISSING, Contents, Place, is_cache
-from rayrdma.replication.serde.definitions import global_names, is_by_value
-from rayrdma.replication.serde.process_settings import Setting
+from rayrdma.framework.code.packages import is_installed, package_of
+from rayrdma.framework.core.serde.definitions import global_names, is_by_value
+from rayrdma.framework.core.serde.process_settings import Setting
+from rayrdma.framework.watch.known import Known, Origin
+from rayrdma.framework.watch.outside_state import MISSING, Contents, Place, is_cache
 
 REMEDY = "keep that value in self, or put 'cache' in its name if the methods can do without it"
 _CONSTRUCTORS = "__init__", "__post_init__", "__new__"

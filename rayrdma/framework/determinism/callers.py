@@ -10,17 +10,18 @@ from collections.abc import Iterator
 from sys import _getframe
 from types import FrameType
 
-CONSTRUCTOR_MODULE = "rayrdma.actors.replicated.construction.constructor"
+from rayrdma.framework.earlier.names import current_name
+
+CONSTRUCTOR_MODULE = "rayrdma.framework.construction.constructor"
 _RUNNERS = (
-    *(f"rayrdma.replication.{package}." for package in ("state_machine", "coroutines")),
-    "rayrdma.replication.event_loop.",  # the frames that 1556f0b7 has stored keep this name in their globals
+    *(f"rayrdma.framework.core.{package}." for package in ("state_machine", "coroutines")),
     CONSTRUCTOR_MODULE,
-    "rayrdma.actors.replicated.watch.hook",
+    "rayrdma.framework.watch.hook",
 )
 """The modules that call the user's methods and constructors."""
-_FRAMES = "rayrdma.replication.coroutines.frames."
+_FRAMES = "rayrdma.framework.core.coroutines.frames."
 """The package among those that only copies and inspects coroutines."""
-_TRANSPARENT = "rayrdma.actors.replicated.determinism.", "rayrdma.replication.serde.conversion"
+_TRANSPARENT = "rayrdma.framework.determinism.", "rayrdma.framework.core.serde.conversion"
 """The modules of rayrdma that pass a call on: these patches, and the conversion of a state in an upgrade."""
 _IMPORTS = "importlib", "_frozen_importlib", "_frozen_importlib_external", "zipimport"
 PER_PROCESS_WORK = *_IMPORTS, "logging", "warnings", "_py_warnings", "linecache", "ray"
@@ -42,7 +43,7 @@ class CallerRule(dict[str, int]):
         self._roles |= dict.fromkeys(("rayrdma", *excluded), _OTHER_WORK)
 
     def __missing__(self, module: str) -> int:
-        name = str(module)
+        name = current_name(str(module))
         if name.startswith(_RUNNERS) and not name.startswith(_FRAMES):
             role = _RUNNER
         else:

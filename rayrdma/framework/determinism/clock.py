@@ -11,13 +11,13 @@ from math import inf
 from types import ModuleType, SimpleNamespace
 from typing import Any
 
-from rayrdma.actors.replicated.determinism.callers import PER_PROCESS_WORK, CallerRule
-from rayrdma.actors.replicated.determinism.construction import CONSTRUCTION
-from rayrdma.actors.replicated.determinism.in_place import find_builtin, redirect, redirect_class_methods, unpatched
-from rayrdma.actors.replicated.determinism.patches import Patch
-from rayrdma.actors.replicated.determinism.sources import has_logged_sources, has_own_sources, sources_of
-from rayrdma.replication.consensus.interface import READ_MOMENT
-from rayrdma.replication.state_machine.context import MethodContext, current_context
+from rayrdma.framework.core.consensus.interface import READ_MOMENT
+from rayrdma.framework.core.state_machine.context import MethodContext, current_context
+from rayrdma.framework.determinism.callers import PER_PROCESS_WORK, CallerRule
+from rayrdma.framework.determinism.construction import CONSTRUCTION
+from rayrdma.framework.determinism.in_place import find_builtin, redirect, redirect_class_methods, unpatched
+from rayrdma.framework.determinism.patches import Patch
+from rayrdma.framework.determinism.sources import has_logged_sources, has_own_sources, sources_of
 
 TICK_NS = 250
 """How far each reading advances a command's clock: enough to change a float, so that two readings differ."""

@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterator
 from types import ModuleType
 from typing import Any
 
-from rayrdma.actors.replicated.determinism.in_place import redirect_code
-from rayrdma.actors.replicated.determinism.patches import Patch
-from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
+from rayrdma.framework.core.coroutines.event_loop.loop import ReplicatedLoop
+from rayrdma.framework.determinism.in_place import redirect_code
+from rayrdma.framework.determinism.patches import Patch
 
 
 def as_completed_patches(tasks: ModuleType) -> Iterator[Patch]:

@@ -10,10 +10,10 @@ from contextvars import ContextVar
 from types import ModuleType
 from typing import Any
 
-from rayrdma.actors.replicated.determinism.callers import CallerRule
-from rayrdma.actors.replicated.determinism.patches import Patch, replace_attribute
+from rayrdma.framework.core.state_machine.context import current_context
+from rayrdma.framework.determinism.callers import CallerRule
+from rayrdma.framework.determinism.patches import Patch, replace_attribute
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.state_machine.context import current_context
 
 ATTRIBUTE = "_rayrdma_handle"
 """The instance attribute that holds the actor's own handle, if its class uses it. Stored states contain this name."""

@@ -12,13 +12,13 @@ from os import O_RDWR, O_WRONLY, PathLike
 from types import ModuleType
 from typing import Any
 
-from rayrdma.actors.replicated.determinism.callers import PER_PROCESS_WORK, CallerRule
-from rayrdma.actors.replicated.determinism.outdated_files import OUTDATED_PATHS, check_not_outdated
-from rayrdma.actors.replicated.determinism.patches import Patch
+from rayrdma.framework.core.consensus.interface import READ_MOMENT
+from rayrdma.framework.core.coroutines.event_loop.tasks import Discarded
+from rayrdma.framework.core.state_machine.context import MethodContext, current_context
+from rayrdma.framework.determinism.callers import PER_PROCESS_WORK, CallerRule
+from rayrdma.framework.determinism.outdated_files import OUTDATED_PATHS, check_not_outdated
+from rayrdma.framework.determinism.patches import Patch
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.interface import READ_MOMENT
-from rayrdma.replication.coroutines.event_loop.tasks import Discarded
-from rayrdma.replication.state_machine.context import MethodContext, current_context
 
 _FILE_CHANGES = "chmod", "chown", "link", "mkdir", "remove", "removexattr", "rename", "rmdir", "setxattr", "symlink"
 _SPAWNS = "exec", "fork", "forkpty", "posix_spawn", "spawn", "system"

@@ -11,16 +11,16 @@ from importlib import import_module
 from types import ModuleType
 from typing import Any
 
-from rayrdma.actors.replicated.determinism.in_place import find_builtin, redirect, redirect_code
-from rayrdma.actors.replicated.determinism.patches import Patch, replace_attribute
-from rayrdma.actors.replicated.determinism.sources import (
+from rayrdma.framework.core.state_machine.context import current_context
+from rayrdma.framework.determinism.in_place import find_builtin, redirect, redirect_code
+from rayrdma.framework.determinism.patches import Patch, replace_attribute
+from rayrdma.framework.determinism.sources import (
     KEY_BYTES,
     RANDOM_CALLERS,
     Sources,
     has_logged_sources,
     sources_of,
 )
-from rayrdma.replication.state_machine.context import current_context
 
 _GREGORIAN_TO_UNIX = 0x01B21DD213814000
 """The time from the epoch of version 1 UUIDs to 1970, in their unit of 100 ns."""

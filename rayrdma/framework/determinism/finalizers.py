@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from functools import partial
 from types import ModuleType
 
-from rayrdma.actors.replicated.determinism.patches import Patch
+from rayrdma.framework.determinism.patches import Patch
 
 
 class _Collector(_local):

@@ -15,15 +15,15 @@ from random import Random
 from types import ModuleType
 from typing import Any, NamedTuple
 
-from rayrdma.actors.replicated.determinism.construction import CONSTRUCTION
-from rayrdma.actors.replicated.determinism.in_place import Wrap, redirect_lookup, redirect_method
-from rayrdma.actors.replicated.determinism.patches import Patch
-from rayrdma.actors.replicated.determinism.seeded import forget_generator, keep_generator, seeded_generators
-from rayrdma.actors.replicated.determinism.sources import RANDOM_CALLERS, has_own_sources, sources_of
+from rayrdma.framework.core.consensus.interface import READ_MOMENT
+from rayrdma.framework.core.serde.digest import digest
+from rayrdma.framework.core.state_machine.context import MethodContext, current_context, forget_context
+from rayrdma.framework.determinism.construction import CONSTRUCTION
+from rayrdma.framework.determinism.in_place import Wrap, redirect_lookup, redirect_method
+from rayrdma.framework.determinism.patches import Patch
+from rayrdma.framework.determinism.seeded import forget_generator, keep_generator, seeded_generators
+from rayrdma.framework.determinism.sources import RANDOM_CALLERS, has_own_sources, sources_of
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.interface import READ_MOMENT
-from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.state_machine.context import MethodContext, current_context, forget_context
 
 
 class _Library(NamedTuple):

@@ -16,8 +16,8 @@ from operator import getitem
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Any
 
-from rayrdma.actors.replicated.determinism.patches import Patch
-from rayrdma.replication.serde.builtin_classes import set_member
+from rayrdma.framework.core.serde.builtin_classes import set_member
+from rayrdma.framework.determinism.patches import Patch
 
 Wrap = Callable[[Any], Callable[..., Any]]
 """Returns the replacement for a function, given a copy of the function that is never redirected."""

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from functools import cache
 from typing import Any
 
-from rayrdma.actors.replicated.determinism import (
+from rayrdma.framework.determinism import (
     clock,
     completion_order,
     current_actor,
@@ -20,9 +20,9 @@ from rayrdma.actors.replicated.determinism import (
     retries,
     torch_generator,
 )
-from rayrdma.actors.replicated.determinism.construction import CONSTRUCTION
-from rayrdma.actors.replicated.determinism.patches import PatchGroup
-from rayrdma.actors.replicated.determinism.seeded import keep_generator
+from rayrdma.framework.determinism.construction import CONSTRUCTION
+from rayrdma.framework.determinism.patches import PatchGroup
+from rayrdma.framework.determinism.seeded import keep_generator
 
 _FOR_CONSTRUCTORS = PatchGroup({
     "time": clock.monotonic_patches,

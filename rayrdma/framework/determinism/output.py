@@ -14,12 +14,12 @@ from logging import FileHandler, Handler, StreamHandler
 from types import ModuleType, SimpleNamespace
 from typing import Any
 
-from rayrdma.actors.replicated.determinism import seeded
-from rayrdma.actors.replicated.determinism.callers import CallerRule
-from rayrdma.actors.replicated.determinism.in_place import find_builtin, redirect
-from rayrdma.actors.replicated.determinism.patches import Patch, replace_attribute
-from rayrdma.actors.replicated.determinism.sources import sources_of
-from rayrdma.replication.state_machine.context import current_context
+from rayrdma.framework.core.state_machine.context import current_context
+from rayrdma.framework.determinism import seeded
+from rayrdma.framework.determinism.callers import CallerRule
+from rayrdma.framework.determinism.in_place import find_builtin, redirect
+from rayrdma.framework.determinism.patches import Patch, replace_attribute
+from rayrdma.framework.determinism.sources import sources_of
 
 _CALLERS = CallerRule()
 

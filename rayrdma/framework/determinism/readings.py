@@ -14,15 +14,15 @@ from zlib import crc32
 
 from msgspec import msgpack
 
-from rayrdma.actors.replicated.determinism.callers import PER_PROCESS_WORK, CallerRule
-from rayrdma.actors.replicated.determinism.in_place import find_builtin, redirect
-from rayrdma.actors.replicated.determinism.patches import Patch, replace_attribute
+from rayrdma.framework.core.consensus.interface import READ_MOMENT
+from rayrdma.framework.core.state_machine.context import MethodContext, current_context
+from rayrdma.framework.core.state_machine.step_inputs import InputCursor
+from rayrdma.framework.determinism.callers import PER_PROCESS_WORK, CallerRule
+from rayrdma.framework.determinism.in_place import find_builtin, redirect
+from rayrdma.framework.determinism.patches import Patch, replace_attribute
+from rayrdma.framework.earlier.formats import FORMAT_WITH_READINGS
 from rayrdma.model.source_location import is_library_file
 from rayrdma.process_state import per_process
-from rayrdma.replication.consensus.formats import FORMAT_WITH_READINGS
-from rayrdma.replication.consensus.interface import READ_MOMENT
-from rayrdma.replication.state_machine.context import MethodContext, current_context
-from rayrdma.replication.state_machine.step_inputs import InputCursor
 
 _CALLERS = CallerRule(PER_PROCESS_WORK)
 _LOOKUP_MODULES = "os", "collections.abc", "_collections_abc", "posixpath", "getpass"

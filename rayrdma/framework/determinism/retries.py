@@ -10,8 +10,8 @@ from functools import wraps
 from types import ModuleType, SimpleNamespace
 from typing import Any
 
-from rayrdma.actors.replicated.determinism.patches import Patch, replace_attribute
-from rayrdma.replication.state_machine.context import in_replicated_method
+from rayrdma.framework.core.state_machine.context import in_replicated_method
+from rayrdma.framework.determinism.patches import Patch, replace_attribute
 
 
 def tenacity_patches(tenacity: ModuleType) -> Iterator[Patch]:

@@ -6,7 +6,7 @@ from contextlib import suppress
 from copy import copy
 from typing import Any
 
-from rayrdma.replication.serde.refusals import refuse_lost_setting
+from rayrdma.framework.core.serde.refusals import refuse_lost_setting
 
 ATTRIBUTE = "_rayrdma_generators"
 """The instance attribute that holds the seeded generators, by library. Stored states contain this name."""

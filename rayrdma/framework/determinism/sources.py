@@ -10,10 +10,10 @@ from hashlib import blake2b, shake_256
 from random import SystemRandom
 from typing import Any
 
-from rayrdma.actors.replicated.determinism.callers import PER_PROCESS_WORK, CallerRule
-from rayrdma.replication.consensus.formats import FORMAT_WITH_OUTCOMES
-from rayrdma.replication.consensus.interface import READ_MOMENT, Moment
-from rayrdma.replication.state_machine.context import MethodContext
+from rayrdma.framework.core.consensus.interface import READ_MOMENT, Moment
+from rayrdma.framework.core.state_machine.context import MethodContext
+from rayrdma.framework.determinism.callers import PER_PROCESS_WORK, CallerRule
+from rayrdma.framework.earlier.formats import FORMAT_WITH_OUTCOMES
 
 KEY_BYTES = 32
 RANDOM_CALLERS = CallerRule((*PER_PROCESS_WORK, "tempfile"))

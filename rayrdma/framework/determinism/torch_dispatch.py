@@ -12,8 +12,8 @@ from functools import cache, partial
 from importlib import import_module
 from typing import Any
 
-from rayrdma.actors.replicated.determinism.in_place import redirect_lookup
-from rayrdma.actors.replicated.determinism.patches import Patch
+from rayrdma.framework.determinism.in_place import redirect_lookup
+from rayrdma.framework.determinism.patches import Patch
 
 GENERATOR_METHODS = "manual_seed", "seed", "initial_seed", "get_state", "set_state"
 _threads = _local()  # not a context variable, because the tasks of an actor have their own contexts

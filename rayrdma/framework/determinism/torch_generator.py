@@ -17,13 +17,13 @@ from traceback import walk_stack
 from types import ModuleType
 from typing import Any
 
-from rayrdma.actors.replicated.determinism.patches import ImportWatcher, Patch, replace_attribute
-from rayrdma.actors.replicated.determinism.seeded import keep_generator, seeded_generators
-from rayrdma.actors.replicated.determinism.sources import Sources, has_own_sources, sources_of
-from rayrdma.actors.replicated.determinism.torch_dispatch import default_generator_patches, own_generator
-from rayrdma.replication.consensus.interface import READ_MOMENT
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.context import MethodContext, current_context
+from rayrdma.framework.core.consensus.interface import READ_MOMENT
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.context import MethodContext, current_context
+from rayrdma.framework.determinism.patches import ImportWatcher, Patch, replace_attribute
+from rayrdma.framework.determinism.seeded import keep_generator, seeded_generators
+from rayrdma.framework.determinism.sources import Sources, has_own_sources, sources_of
+from rayrdma.framework.determinism.torch_dispatch import default_generator_patches, own_generator
 
 LIBRARY = "torch"
 _is_dedicated = False

@@ -11,12 +11,12 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from rayrdma.actors.replicated.spec.names import NAMESPACE_SEPARATOR
+from rayrdma.framework.core.state_machine.outbox_records import Receiver
+from rayrdma.framework.spec.names import NAMESPACE_SEPARATOR
+from rayrdma.framework.storage.files import open_storage_files
+from rayrdma.framework.storage.operations import Delete, Get, Put
+from rayrdma.framework.storage.paths import actor_path_of, existing_sibling_paths, storage_path_of
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.state_machine.outbox_records import Receiver
-from rayrdma.storage.files import open_storage_files
-from rayrdma.storage.operations import Delete, Get, Put
-from rayrdma.storage.paths import actor_path_of, existing_sibling_paths, storage_path_of
 
 CHILD_NAME_PREFIX = "rayrdma.child."
 CHILD_NAME_BYTES = 8

@@ -15,37 +15,37 @@ from typing import NamedTuple
 import ray
 from ray.exceptions import RayActorError
 
-from rayrdma.actors.ray_support.nodes import actor_names, this_job
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef, find_running_actor
-from rayrdma.actors.replicated.caller.refs.exit_snapshots import snapshot_at_exit
-from rayrdma.actors.replicated.caller.refs.pooled_ref import PooledRef, PoolRef, pool_of
-from rayrdma.actors.replicated.directory.durability import check_not_stored, require_options, require_storage
-from rayrdma.actors.replicated.directory.lookup import DIRECTORY, check_not_lost, find_pooled, open_pool
-from rayrdma.actors.replicated.directory.name_lock import ConstructionLock, MoveLock, NameLock, NameLockLost
-from rayrdma.actors.replicated.directory.pool_registry import (
+from rayrdma.framework.caller.refs.actor_ref import ActorRef, find_running_actor
+from rayrdma.framework.caller.refs.exit_snapshots import snapshot_at_exit
+from rayrdma.framework.caller.refs.pooled_ref import PooledRef, PoolRef, pool_of
+from rayrdma.framework.core.pools.member_record import MemberRecord
+from rayrdma.framework.core.pools.member_table import NotHere
+from rayrdma.framework.core.pools.pool_machine import CREATE_MEMBER, EXPORT_MEMBER, PoolFull
+from rayrdma.framework.core.serde.calls import MISSING_CODE_ERRORS
+from rayrdma.framework.directory.durability import check_not_stored, require_options, require_storage
+from rayrdma.framework.directory.lookup import DIRECTORY, check_not_lost, find_pooled, open_pool
+from rayrdma.framework.directory.name_lock import ConstructionLock, MoveLock, NameLock, NameLockLost
+from rayrdma.framework.directory.pool_registry import (
     LOOKUP_RETRY_TIMEOUT_S,
     POOL_GONE_ERRORS,
     find_in_cached_pool,
     pool_ray_name,
     prepare_retry,
 )
-from rayrdma.actors.replicated.hosting.creation import create_actor, name_taken_error, require_class
-from rayrdma.actors.replicated.node.errors import MajorityLost
-from rayrdma.actors.replicated.node.transport import AUTO, offers_transport
-from rayrdma.actors.replicated.persistence.pool_replay import POOL_NAME_PATTERN, POOL_NAME_PREFIX
-from rayrdma.actors.replicated.persistence.storage_config import warn_not_stored
-from rayrdma.actors.replicated.services.member_move import convert_to_stand_alone, move_out
-from rayrdma.actors.replicated.services.pool_controller import MISSING_MODULE_REASON
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, NotRestored, Storage
-from rayrdma.actors.replicated.spec.lost_names import NameRecord, record_meant_to_end, record_name
-from rayrdma.actors.replicated.spec.names import full_name
+from rayrdma.framework.hosting.creation import create_actor, name_taken_error, require_class
+from rayrdma.framework.node.errors import MajorityLost
+from rayrdma.framework.node.transport import AUTO, offers_transport
+from rayrdma.framework.persistence.pool_replay import POOL_NAME_PATTERN, POOL_NAME_PREFIX
+from rayrdma.framework.persistence.storage_config import warn_not_stored
+from rayrdma.framework.services.member_move import convert_to_stand_alone, move_out
+from rayrdma.framework.services.pool_controller import MISSING_MODULE_REASON
+from rayrdma.framework.spec.actor_spec import ActorSpec, NotRestored, Storage
+from rayrdma.framework.spec.lost_names import NameRecord, record_meant_to_end, record_name
+from rayrdma.framework.spec.names import full_name
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.pools.member_record import MemberRecord
-from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.pools.pool_machine import CREATE_MEMBER, EXPORT_MEMBER, PoolFull
-from rayrdma.replication.serde.calls import MISSING_CODE_ERRORS
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.ray_support.nodes import actor_names, this_job
+from rayrdma.system.steady_clock import monotonic
 
 DEFAULT_POOL = "default"
 """The name of the pool that primitives use unless the user passes ``pool=``."""

@@ -7,16 +7,16 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TypeAlias
 
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
-from rayrdma.actors.replicated.directory.children import possible_parents, read_children, store_children
-from rayrdma.actors.replicated.persistence.interrupted_moves import delete_stored_copy, was_stopped
-from rayrdma.actors.replicated.persistence.pool_listing import list_members
-from rayrdma.actors.replicated.persistence.pool_replay import read_stored_state
-from rayrdma.actors.replicated.persistence.records import read_description
-from rayrdma.actors.replicated.persistence.storage_config import resolve_storage
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, OwnedElsewhere
+from rayrdma.framework.caller.refs.actor_ref import ActorRef
+from rayrdma.framework.core.state_machine.outbox_records import Receiver
+from rayrdma.framework.directory.children import possible_parents, read_children, store_children
+from rayrdma.framework.persistence.interrupted_moves import delete_stored_copy, was_stopped
+from rayrdma.framework.persistence.pool_listing import list_members
+from rayrdma.framework.persistence.pool_replay import read_stored_state
+from rayrdma.framework.persistence.records import read_description
+from rayrdma.framework.persistence.storage_config import resolve_storage
+from rayrdma.framework.spec.actor_spec import ActorSpec, OwnedElsewhere
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.state_machine.outbox_records import Receiver
 
 Find: TypeAlias = Callable[[Receiver, ActorSpec], ActorRef | None]
 """The type of `find_receiver`, whose module imports this one."""

@@ -11,24 +11,24 @@ import os
 from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
 
-from rayrdma.actors.ray_support.nodes import actor_names
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef, find_running_actor
-from rayrdma.actors.replicated.caller.refs.pooled_ref import pool_of
-from rayrdma.actors.replicated.directory.pool_registry import POOL_GONE_ERRORS, find_in_pool, pool_ray_name
-from rayrdma.actors.replicated.persistence.pool_replay import (
+from rayrdma.framework.caller.refs.actor_ref import ActorRef, find_running_actor
+from rayrdma.framework.caller.refs.pooled_ref import pool_of
+from rayrdma.framework.directory.pool_registry import POOL_GONE_ERRORS, find_in_pool, pool_ray_name
+from rayrdma.framework.persistence.pool_replay import (
     POOL_NAME_PREFIX,
     cached_member_classes,
     is_stored,
     stored_pools,
 )
-from rayrdma.actors.replicated.persistence.storage_config import job_storage, resolve_storage
-from rayrdma.actors.replicated.spec.actor_spec import Storage
-from rayrdma.actors.replicated.spec.lost_names import is_meant_to_end, last_storage
+from rayrdma.framework.persistence.storage_config import job_storage, resolve_storage
+from rayrdma.framework.spec.actor_spec import Storage
+from rayrdma.framework.spec.lost_names import is_meant_to_end, last_storage
+from rayrdma.framework.storage.files import local_path, open_storage_files
+from rayrdma.framework.storage.operations import Epochs
+from rayrdma.framework.storage.paths import display_path, storage_path_of
 from rayrdma.model.errors import UsageError
 from rayrdma.process_state import per_process_cache
-from rayrdma.storage.files import local_path, open_storage_files
-from rayrdma.storage.operations import Epochs
-from rayrdma.storage.paths import display_path, storage_path_of
+from rayrdma.system.ray_support.nodes import actor_names
 
 
 class DurabilityMismatch(UsageError):

@@ -6,13 +6,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 
-from rayrdma.actors.ray_support.nodes import actor_names
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef, find_global_actor
-from rayrdma.actors.replicated.directory.create import accept_existing, accept_running, touch_member
-from rayrdma.actors.replicated.directory.lookup import find_pooled
-from rayrdma.actors.replicated.directory.name_lock import ConstructionLock
-from rayrdma.actors.replicated.spec.actor_spec import Storage
+from rayrdma.framework.caller.refs.actor_ref import ActorRef, find_global_actor
+from rayrdma.framework.directory.create import accept_existing, accept_running, touch_member
+from rayrdma.framework.directory.lookup import find_pooled
+from rayrdma.framework.directory.name_lock import ConstructionLock
+from rayrdma.framework.spec.actor_spec import Storage
 from rayrdma.model.errors import UsageError
+from rayrdma.system.ray_support.nodes import actor_names
 
 _CONSTRUCTED: ContextVar[tuple[str, ...]] = ContextVar("the names whose constructors are running", default=())
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from rayrdma.actors.replicated.caller.lost_actors import ACTOR_GONE_ERRORS
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
-from rayrdma.actors.replicated.caller.refs.pooled_ref import MoveFailed, PooledRef
-from rayrdma.actors.replicated.directory.ray_client import run_in_cluster
-from rayrdma.actors.replicated.persistence.ownership import hold_epoch
+from rayrdma.framework.caller.lost_actors import ACTOR_GONE_ERRORS
+from rayrdma.framework.caller.refs.actor_ref import ActorRef
+from rayrdma.framework.caller.refs.pooled_ref import MoveFailed, PooledRef
+from rayrdma.framework.directory.ray_client import run_in_cluster
+from rayrdma.framework.persistence.ownership import hold_epoch
 
 
 def protect_history(ref: ActorRef) -> None:

@@ -6,11 +6,11 @@ import contextlib
 
 import ray
 
-from rayrdma.actors.replicated.caller.lost_actors import ACTOR_GONE_ERRORS
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef, find_running_actor
-from rayrdma.actors.replicated.caller.refs.ray_actors import SHUTDOWN_TIMEOUT_S, gateways_of, hosts_leader
-from rayrdma.actors.replicated.directory.children import is_child_name
-from rayrdma.actors.replicated.hosting.last_snapshot import store_snapshot
+from rayrdma.framework.caller.lost_actors import ACTOR_GONE_ERRORS
+from rayrdma.framework.caller.refs.actor_ref import ActorRef, find_running_actor
+from rayrdma.framework.caller.refs.ray_actors import SHUTDOWN_TIMEOUT_S, gateways_of, hosts_leader
+from rayrdma.framework.directory.children import is_child_name
+from rayrdma.framework.hosting.last_snapshot import store_snapshot
 from rayrdma.model.errors import UsageError, require_flags
 
 

@@ -19,20 +19,22 @@ from typing import Any
 import msgspec
 from ray.exceptions import RayActorError
 
-from rayrdma.actors.ray_support.nodes import actor_names, this_job
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef, find_global_actor, find_running_actor
-from rayrdma.actors.replicated.caller.refs.pooled_ref import POOLED_ACTOR_ID_DIGITS, PooledRef, PoolRef, pool_of
-from rayrdma.actors.replicated.code.bundle import NO_CODE, ClassCode
-from rayrdma.actors.replicated.directory.deletion import delete_children_of_expired
-from rayrdma.actors.replicated.directory.durability import (
+from rayrdma.framework.caller.refs.actor_ref import ActorRef, find_global_actor, find_running_actor
+from rayrdma.framework.caller.refs.pooled_ref import POOLED_ACTOR_ID_DIGITS, PooledRef, PoolRef, pool_of
+from rayrdma.framework.code.bundle import NO_CODE, ClassCode
+from rayrdma.framework.core.pools.pool_machine import EMPTY_POOL_SNAPSHOT
+from rayrdma.framework.core.state_machine.context import forbid_call_in_method, in_replicated_method
+from rayrdma.framework.core.state_machine.outbox_records import OutsideCall, Receiver
+from rayrdma.framework.directory.deletion import delete_children_of_expired
+from rayrdma.framework.directory.durability import (
     DurabilityMismatch,
     check_found,
     hides_stored_actor,
     other_storage_error,
 )
-from rayrdma.actors.replicated.directory.name_lock import MoveLock
-from rayrdma.actors.replicated.directory.namespaces import resolve_namespace
-from rayrdma.actors.replicated.directory.pool_registry import (
+from rayrdma.framework.directory.name_lock import MoveLock
+from rayrdma.framework.directory.namespaces import resolve_namespace
+from rayrdma.framework.directory.pool_registry import (
     LOOKUP_RETRY_TIMEOUT_S,
     POOL_GONE_ERRORS,
     RETRY_DELAY_S,
@@ -47,42 +49,40 @@ from rayrdma.actors.replicated.directory.pool_registry import (
     pool_ray_name,
     prepare_retry,
 )
-from rayrdma.actors.replicated.directory.ray_client import run_in_cluster
-from rayrdma.actors.replicated.hosting.creation import create_actor
-from rayrdma.actors.replicated.hosting.placement import choose_nodes
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.actors.replicated.node.transport import AUTO
-from rayrdma.actors.replicated.outside.calls import add_call
-from rayrdma.actors.replicated.persistence.interrupted_moves import delete_stored_copy
-from rayrdma.actors.replicated.persistence.pool_replay import (
+from rayrdma.framework.directory.ray_client import run_in_cluster
+from rayrdma.framework.hosting.creation import create_actor
+from rayrdma.framework.hosting.placement import choose_nodes
+from rayrdma.framework.node.log_directory import LogDirectory
+from rayrdma.framework.node.transport import AUTO
+from rayrdma.framework.outside.calls import add_call
+from rayrdma.framework.persistence.interrupted_moves import delete_stored_copy
+from rayrdma.framework.persistence.pool_replay import (
     DEFAULT_SETTINGS,
     POOL_NAME_PREFIX,
     cached_member_classes,
     is_stored,
     stored_pools,
 )
-from rayrdma.actors.replicated.persistence.records import read_description, similar_stored_names
-from rayrdma.actors.replicated.persistence.storage_config import STORAGE_PATH_VARIABLE, resolve_storage
-from rayrdma.actors.replicated.replica.directory_protocol import Directory
-from rayrdma.actors.replicated.replica.local_calls import LocalCalls
-from rayrdma.actors.replicated.replica.outbox_view import OutboxView
-from rayrdma.actors.replicated.services.outbox_dispatcher import OutboxDispatcher
-from rayrdma.actors.replicated.services.pool_controller import PoolController
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, OwnedElsewhere, Storage
-from rayrdma.actors.replicated.spec.limits import POOL_SHAPE, shape_for
-from rayrdma.actors.replicated.spec.lost_names import NameRecord, unended_actor
-from rayrdma.actors.replicated.spec.names import NAMESPACE_SEPARATOR, full_name
-from rayrdma.actors.replicated.spec.own_variables import recognize_variables
-from rayrdma.actors.replicated.spec.settings import POOL_KIND, Settings
-from rayrdma.clusters.needs import NODE_ID_LABEL, Needs
+from rayrdma.framework.persistence.records import read_description, similar_stored_names
+from rayrdma.framework.persistence.storage_config import STORAGE_PATH_VARIABLE, resolve_storage
+from rayrdma.framework.replica.directory_protocol import Directory
+from rayrdma.framework.replica.local_calls import LocalCalls
+from rayrdma.framework.replica.outbox_view import OutboxView
+from rayrdma.framework.services.outbox_dispatcher import OutboxDispatcher
+from rayrdma.framework.services.pool_controller import PoolController
+from rayrdma.framework.spec.actor_spec import ActorSpec, OwnedElsewhere, Storage
+from rayrdma.framework.spec.limits import POOL_SHAPE, shape_for
+from rayrdma.framework.spec.lost_names import NameRecord, unended_actor
+from rayrdma.framework.spec.names import NAMESPACE_SEPARATOR, full_name
+from rayrdma.framework.spec.own_variables import recognize_variables
+from rayrdma.framework.spec.settings import POOL_KIND, Settings
+from rayrdma.framework.storage.files import open_storage_files
+from rayrdma.framework.storage.operations import Epochs
+from rayrdma.framework.storage.paths import actor_path_of, display_path, storage_path_of
 from rayrdma.model.errors import EnvironmentProblem, UsageError
-from rayrdma.replication.pools.pool_machine import EMPTY_POOL_SNAPSHOT
-from rayrdma.replication.state_machine.context import forbid_call_in_method, in_replicated_method
-from rayrdma.replication.state_machine.outbox_records import OutsideCall, Receiver
-from rayrdma.steady_clock import monotonic
-from rayrdma.storage.files import open_storage_files
-from rayrdma.storage.operations import Epochs
-from rayrdma.storage.paths import actor_path_of, display_path, storage_path_of
+from rayrdma.system.needs import NODE_ID_LABEL, Needs
+from rayrdma.system.ray_support.nodes import actor_names, this_job
+from rayrdma.system.steady_clock import monotonic
 
 
 def find_or_restore(

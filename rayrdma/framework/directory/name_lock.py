@@ -17,11 +17,11 @@ from typing import Any, Self
 from ray.experimental.internal_kv import _internal_kv_del, _internal_kv_get, _internal_kv_put
 from ray.util.client import ray as ray_client
 
-from rayrdma.actors.ray_support.head import head
-from rayrdma.actors.ray_support.nodes import NAMESPACE
-from rayrdma.actors.replicated.common.scheduler import Job
+from rayrdma.framework.common.scheduler import Job
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.ray_support.head import head
+from rayrdma.system.ray_support.nodes import NAMESPACE
+from rayrdma.system.steady_clock import monotonic
 
 LEASE_S = 5.0
 """How long a holder may go without renewing its lease before a waiter takes the lock over."""

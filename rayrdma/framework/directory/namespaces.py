@@ -6,11 +6,11 @@ import re
 
 import ray
 
-from rayrdma.actors.ray_support.head import head
-from rayrdma.actors.ray_support.nodes import NAMESPACE, actor_names
-from rayrdma.actors.replicated.common.fork_hooks import forks
-from rayrdma.actors.replicated.outside.step_context import namespace_of_step
-from rayrdma.actors.replicated.spec.names import NAMESPACE_SEPARATOR, check_actor_name
+from rayrdma.framework.common.fork_hooks import forks
+from rayrdma.framework.outside.step_context import namespace_of_step
+from rayrdma.framework.spec.names import NAMESPACE_SEPARATOR, check_actor_name
+from rayrdma.system.ray_support.head import head
+from rayrdma.system.ray_support.nodes import NAMESPACE, actor_names
 
 ANONYMOUS_NAMESPACE = re.compile(r"\w{8}(-\w{4}){3}-\w{12}")
 """Matches the random namespace that Ray gives to a job that has not specified one."""

@@ -18,21 +18,21 @@ from hashlib import blake2b
 
 from ray.exceptions import ActorUnschedulableError, GetTimeoutError, RayActorError
 
-from rayrdma.actors.ray_support.nodes import actor_names, connection
-from rayrdma.actors.replicated.caller.refs.actor_ref import find_global_actor, find_running_actor
-from rayrdma.actors.replicated.caller.refs.pooled_ref import PooledRef, PoolRef, pool_of
-from rayrdma.actors.replicated.caller.refs.ray_actors import gateways_of
-from rayrdma.actors.replicated.directory.namespaces import running_actor_names
-from rayrdma.actors.replicated.hosting.status_collection import collect_failures
-from rayrdma.actors.replicated.node.errors import ActorStopped, MajorityLost
-from rayrdma.actors.replicated.persistence.pool_replay import MAX_LISTED_NAMES, POOL_NAME_PREFIX, format_name_list
-from rayrdma.actors.replicated.replica.journaler import JOURNAL_JOB
-from rayrdma.actors.replicated.spec.actor_spec import NotRestored, Storage
+from rayrdma.framework.caller.refs.actor_ref import find_global_actor, find_running_actor
+from rayrdma.framework.caller.refs.pooled_ref import PooledRef, PoolRef, pool_of
+from rayrdma.framework.caller.refs.ray_actors import gateways_of
+from rayrdma.framework.directory.namespaces import running_actor_names
+from rayrdma.framework.hosting.status_collection import collect_failures
+from rayrdma.framework.node.errors import ActorStopped, MajorityLost
+from rayrdma.framework.persistence.pool_replay import MAX_LISTED_NAMES, POOL_NAME_PREFIX, format_name_list
+from rayrdma.framework.replica.journaler import JOURNAL_JOB
+from rayrdma.framework.spec.actor_spec import NotRestored, Storage
+from rayrdma.framework.storage.journal import Moved
+from rayrdma.framework.storage.paths import storage_path_of
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.process_state import per_process
-from rayrdma.steady_clock import monotonic
-from rayrdma.storage.journal import Moved
-from rayrdma.storage.paths import storage_path_of
+from rayrdma.system.ray_support.nodes import actor_names, connection
+from rayrdma.system.steady_clock import monotonic
 
 POOL_GONE_ERRORS = ActorStopped, RayActorError, ActorUnschedulableError, MajorityLost, Moved, NotRestored
 """The errors that mean that a pool is no longer running in this Ray cluster."""

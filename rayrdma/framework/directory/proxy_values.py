@@ -11,14 +11,14 @@ from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any
 
-from rayrdma.actors.replicated.caller.remote.relay_actor import LoadsAsResult
-from rayrdma.actors.replicated.caller.sessions.object_arguments import Arguments
+from rayrdma.framework.caller.remote.relay_actor import LoadsAsResult
+from rayrdma.framework.caller.sessions.object_arguments import Arguments
+from rayrdma.framework.core.serde.array_arguments import ARGUMENT_REDUCERS
+from rayrdma.framework.core.serde.calls import error_in, may_import, unpack
+from rayrdma.framework.core.serde.references import IS_NEW_CALL, ray_reducer
+from rayrdma.framework.core.serde.script_classes import UPDATE_RECEIVER, Misfit
+from rayrdma.framework.core.serde.values import MSGPACK_TYPES, dump, load_received
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.serde.array_arguments import ARGUMENT_REDUCERS
-from rayrdma.replication.serde.calls import error_in, may_import, unpack
-from rayrdma.replication.serde.references import IS_NEW_CALL, ray_reducer
-from rayrdma.replication.serde.script_classes import UPDATE_RECEIVER, Misfit
-from rayrdma.replication.serde.values import MSGPACK_TYPES, dump, load_received
 
 _references: ContextVar[list[Any]] = ContextVar("the references of the argument that is loaded")
 

@@ -8,8 +8,8 @@ from typing import Any, TypeVar
 import ray
 from ray.util.client import ray as client
 
-from rayrdma.actors.ray_support.variables import with_variables
-from rayrdma.actors.replicated.common.fork_hooks import forks
+from rayrdma.framework.common.fork_hooks import forks
+from rayrdma.system.ray_support.variables import with_variables
 
 T = TypeVar("T")
 

@@ -18,24 +18,24 @@ from ray.actor import ActorHandle
 from ray.exceptions import RayActorError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from rayrdma.actors.ray_support import ray_private
-from rayrdma.actors.ray_support.nodes import connection
-from rayrdma.actors.replicated.caller.lost_actors import ACTOR_GONE_ERRORS
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
-from rayrdma.actors.replicated.common.fork_hooks import forks
-from rayrdma.actors.replicated.common.ray_tasks import ray_method
-from rayrdma.actors.replicated.common.scheduler import Job
-from rayrdma.actors.replicated.directory.killing import end_actor, restart_actor
-from rayrdma.actors.replicated.directory.proxy_values import keep_packed, load_arguments, packing_arguments
-from rayrdma.actors.replicated.directory.recovery import router_for
-from rayrdma.actors.replicated.hosting.reservation import environment_options
-from rayrdma.actors.replicated.persistence.pool_replay import is_stored
-from rayrdma.actors.replicated.spec.names import NAMESPACE_SEPARATOR
+from rayrdma.framework.caller.lost_actors import ACTOR_GONE_ERRORS
+from rayrdma.framework.caller.refs.actor_ref import ActorRef
+from rayrdma.framework.common.fork_hooks import forks
+from rayrdma.framework.common.ray_tasks import ray_method
+from rayrdma.framework.common.scheduler import Job
+from rayrdma.framework.core.coroutines.call_table import MAX_SUSPENDED_CALLS
+from rayrdma.framework.core.serde.calls import make_portable
+from rayrdma.framework.core.state_machine.context import forbid_call_in_method
+from rayrdma.framework.directory.killing import end_actor, restart_actor
+from rayrdma.framework.directory.proxy_values import keep_packed, load_arguments, packing_arguments
+from rayrdma.framework.directory.recovery import router_for
+from rayrdma.framework.hosting.reservation import environment_options
+from rayrdma.framework.persistence.pool_replay import is_stored
+from rayrdma.framework.spec.names import NAMESPACE_SEPARATOR
+from rayrdma.framework.storage.journal import Moved
 from rayrdma.process_state import per_process
-from rayrdma.replication.coroutines.call_table import MAX_SUSPENDED_CALLS
-from rayrdma.replication.serde.calls import make_portable
-from rayrdma.replication.state_machine.context import forbid_call_in_method
-from rayrdma.storage.journal import Moved
+from rayrdma.system.ray_support import ray_private
+from rayrdma.system.ray_support.nodes import connection
 
 IDENTITY_GROUP = "identity"
 """Ray's concurrency group in which a proxy reports its actor, even while it waits for a slow call."""

@@ -16,35 +16,35 @@ from collections.abc import Iterator
 import msgspec
 from ray.exceptions import ActorDiedError, GetTimeoutError, RayActorError
 
-from rayrdma.actors.ray_support.head import head
-from rayrdma.actors.ray_support.nodes import actor_names
-from rayrdma.actors.ray_support.variables import with_variables
-from rayrdma.actors.replicated.caller.call_router import CallRouter
-from rayrdma.actors.replicated.caller.lost_actors import (
+from rayrdma.framework.caller.call_router import CallRouter
+from rayrdma.framework.caller.lost_actors import (
     ACTOR_GONE_ERRORS,
     ActorLost,
     can_restore,
     probe,
 )
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef, find_running_actor
-from rayrdma.actors.replicated.caller.refs.endpoints import close_sessions_of_stopped_actors
-from rayrdma.actors.replicated.caller.refs.pooled_ref import pool_of
-from rayrdma.actors.replicated.common.fork_hooks import FORK_REMEDY, forks
-from rayrdma.actors.replicated.directory.create import leave_pool_for_modules
-from rayrdma.actors.replicated.directory.durability import is_stored_at, other_storage_error
-from rayrdma.actors.replicated.directory.lookup import find_or_restore, find_receiver, receiver_of
-from rayrdma.actors.replicated.directory.pool_registry import POOL_GONE_ERRORS, filter_pool_names, refresh_cached_pool
-from rayrdma.actors.replicated.node.errors import ActorStopped, MajorityLost, unstored_advice
-from rayrdma.actors.replicated.persistence.pool_replay import MAX_LISTED_NAMES, format_name_list
-from rayrdma.actors.replicated.persistence.records import read_description
-from rayrdma.actors.replicated.persistence.storage_config import was_taken_over
-from rayrdma.actors.replicated.spec.names import NAMESPACE_SEPARATOR
-from rayrdma.actors.replicated.spec.settings import POOL_KIND
+from rayrdma.framework.caller.refs.actor_ref import ActorRef, find_running_actor
+from rayrdma.framework.caller.refs.endpoints import close_sessions_of_stopped_actors
+from rayrdma.framework.caller.refs.pooled_ref import pool_of
+from rayrdma.framework.common.fork_hooks import FORK_REMEDY, forks
+from rayrdma.framework.core.pools.member_table import MISSING_IN_POOL_MARKER, NotHere
+from rayrdma.framework.directory.create import leave_pool_for_modules
+from rayrdma.framework.directory.durability import is_stored_at, other_storage_error
+from rayrdma.framework.directory.lookup import find_or_restore, find_receiver, receiver_of
+from rayrdma.framework.directory.pool_registry import POOL_GONE_ERRORS, filter_pool_names, refresh_cached_pool
+from rayrdma.framework.node.errors import ActorStopped, MajorityLost, unstored_advice
+from rayrdma.framework.persistence.pool_replay import MAX_LISTED_NAMES, format_name_list
+from rayrdma.framework.persistence.records import read_description
+from rayrdma.framework.persistence.storage_config import was_taken_over
+from rayrdma.framework.spec.names import NAMESPACE_SEPARATOR
+from rayrdma.framework.spec.settings import POOL_KIND
+from rayrdma.framework.storage.journal import Moved
+from rayrdma.framework.storage.paths import display_path, list_actor_paths
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
-from rayrdma.replication.pools.member_table import MISSING_IN_POOL_MARKER, NotHere
-from rayrdma.steady_clock import monotonic
-from rayrdma.storage.journal import Moved
-from rayrdma.storage.paths import display_path, list_actor_paths
+from rayrdma.system.ray_support.head import head
+from rayrdma.system.ray_support.nodes import actor_names
+from rayrdma.system.ray_support.variables import with_variables
+from rayrdma.system.steady_clock import monotonic
 
 TEARDOWN_TIMEOUT_S = 30.0
 """How long a restore waits for the remaining processes of a lost actor to exit."""

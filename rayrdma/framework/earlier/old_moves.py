@@ -5,7 +5,7 @@ In that release, a large member kept taking calls while its stand-alone actor st
 * `CATCH_UP` gave the new actor the calls that the member had served since, or a newer pickle.
 * `DIVERT_SESSION` took the place of a call that had to wait for the move, while other callers continued.
 
-Until the new actor had caught up, its epoch was provisional (rule K10 in `rayrdma.storage.journal`).
+Until the new actor had caught up, its epoch was provisional (rule K10 in `rayrdma.framework.storage.journal`).
 """
 
 from __future__ import annotations
@@ -15,16 +15,16 @@ from hashlib import sha256
 
 import msgspec
 
+from rayrdma.framework.core.consensus.entries import Outcome
+from rayrdma.framework.core.consensus.interface import Moment
+from rayrdma.framework.core.executor.follower import Follower
+from rayrdma.framework.core.pools.pool_machine import Pool
+from rayrdma.framework.core.serde.calls import error_in
+from rayrdma.framework.core.serde.values import load
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.outcomes import is_equal_result, method_names
+from rayrdma.framework.core.state_machine.verifier import Difference
 from rayrdma.model.regions import ENCODE, Record
-from rayrdma.replication.consensus.entries import Outcome
-from rayrdma.replication.consensus.interface import Moment
-from rayrdma.replication.executor.follower import Follower
-from rayrdma.replication.pools.pool_machine import Pool
-from rayrdma.replication.serde.calls import error_in
-from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.outcomes import is_equal_result, method_names
-from rayrdma.replication.state_machine.verifier import Difference
 
 CATCH_UP = "catch up with the pool"
 DIVERT_SESSION = "divert"

@@ -6,7 +6,7 @@ import pickle
 from io import BytesIO
 from typing import Any, ClassVar
 
-from rayrdma.replication.serde.pickling import recreate_exception
+from rayrdma.framework.core.serde.pickling import recreate_exception
 
 
 def load_repairing(data: bytes) -> Any:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.values import load_own
-from rayrdma.replication.state_machine.outcomes import MAX_RESULT_BYTES, is_equal_result
+from rayrdma.framework.core.serde.digest import digest
+from rayrdma.framework.core.serde.values import load_own
+from rayrdma.framework.core.state_machine.outcomes import MAX_RESULT_BYTES, is_equal_result
 
 
 def was_reproduced(original: bytes | None, replayed: bytes | None) -> bool:

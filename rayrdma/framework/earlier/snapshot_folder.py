@@ -6,10 +6,10 @@ import logging
 import re
 from struct import Struct
 
+from rayrdma.framework.storage.files import StorageProblem, open_storage_files
+from rayrdma.framework.storage.operations import Delete, Get, Put
+from rayrdma.framework.storage.paths import normalize_storage_path
 from rayrdma.model.errors import EnvironmentProblem, NotWritten, UsageError
-from rayrdma.storage.files import StorageProblem, open_storage_files
-from rayrdma.storage.operations import Delete, Get, Put
-from rayrdma.storage.paths import normalize_storage_path
 
 MAX_RETAINED_SNAPSHOTS = 2
 """The number of snapshots to retain: the newest, and a fallback in case that is damaged."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.steady_clock import monotonic
 
 ACTIVITY_WINDOW_S = 6.0
 """How long an actor counts as active after a change. The change's effects, such as a snapshot, are visible by then."""

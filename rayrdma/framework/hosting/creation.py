@@ -18,8 +18,31 @@ from ray.exceptions import (
 )
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from rayrdma.actors.ray_support.hash_seed import default_hash_seed
-from rayrdma.actors.ray_support.nodes import (
+from rayrdma.framework.caller.refs.actor_ref import ActorRef, find_global_actor, ref_from_gateways
+from rayrdma.framework.caller.refs.exit_snapshots import snapshot_at_exit
+from rayrdma.framework.caller.refs.gateway_selector import GatewaySelector
+from rayrdma.framework.caller.refs.ray_actors import NO_MANAGER, SHUTDOWN_TIMEOUT_S, stop_helper_actors
+from rayrdma.framework.hosting.manager_actor import ObjectManagerActor
+from rayrdma.framework.hosting.replica_actor import assign_replicas, start_replica_actors
+from rayrdma.framework.hosting.reservation import (
+    environment_options,
+    manager_resources,
+    nodes_with_free_resources,
+    replica_resources,
+)
+from rayrdma.framework.node.port_check import PORT_CONNECT_TIMEOUT_S, check_ports_reachable
+from rayrdma.framework.node.transport import VERBS
+from rayrdma.framework.persistence.records import read_intact_description
+from rayrdma.framework.persistence.storage_config import warn_not_stored
+from rayrdma.framework.replica.directory_protocol import Directory
+from rayrdma.framework.spec.actor_spec import ActorSpec, NotRestored
+from rayrdma.framework.spec.job_environment import NO_ENVIRONMENT, names_in
+from rayrdma.framework.spec.names import full_name
+from rayrdma.framework.spec.own_variables import recognize_variables
+from rayrdma.framework.spec.spec_store import delete_spec, store_spec
+from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.system.ray_support.hash_seed import default_hash_seed
+from rayrdma.system.ray_support.nodes import (
     NAMESPACE,
     actor_names,
     actors_of,
@@ -27,30 +50,7 @@ from rayrdma.actors.ray_support.nodes import (
     pinned_actor_options,
     this_node_id,
 )
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef, find_global_actor, ref_from_gateways
-from rayrdma.actors.replicated.caller.refs.exit_snapshots import snapshot_at_exit
-from rayrdma.actors.replicated.caller.refs.gateway_selector import GatewaySelector
-from rayrdma.actors.replicated.caller.refs.ray_actors import NO_MANAGER, SHUTDOWN_TIMEOUT_S, stop_helper_actors
-from rayrdma.actors.replicated.hosting.manager_actor import ObjectManagerActor
-from rayrdma.actors.replicated.hosting.replica_actor import assign_replicas, start_replica_actors
-from rayrdma.actors.replicated.hosting.reservation import (
-    environment_options,
-    manager_resources,
-    nodes_with_free_resources,
-    replica_resources,
-)
-from rayrdma.actors.replicated.node.port_check import PORT_CONNECT_TIMEOUT_S, check_ports_reachable
-from rayrdma.actors.replicated.node.transport import VERBS
-from rayrdma.actors.replicated.persistence.records import read_intact_description
-from rayrdma.actors.replicated.persistence.storage_config import warn_not_stored
-from rayrdma.actors.replicated.replica.directory_protocol import Directory
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, NotRestored
-from rayrdma.actors.replicated.spec.job_environment import NO_ENVIRONMENT, names_in
-from rayrdma.actors.replicated.spec.names import full_name
-from rayrdma.actors.replicated.spec.own_variables import recognize_variables
-from rayrdma.actors.replicated.spec.spec_store import delete_spec, store_spec
-from rayrdma.model.errors import EnvironmentProblem, UsageError
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.steady_clock import monotonic
 
 CREATION_ATTEMPTS = 3
 """How often a creation is attempted if the manager that has the name exits each time before it responds."""

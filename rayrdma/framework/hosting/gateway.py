@@ -22,30 +22,29 @@ import msgspec
 import ray
 
 import rayrdma.version
-from rayrdma.actors.process.omega import pid_namespace
-from rayrdma.actors.ray_support.head import head
-from rayrdma.actors.ray_support.nodes import this_node_id
-from rayrdma.actors.replicated.caller.sessions.blocking import LogClient
-from rayrdma.actors.replicated.caller.sessions.placement_dialers import RelocatingDialer
-from rayrdma.actors.replicated.code.importer import BundleImporter
-from rayrdma.actors.replicated.code.upgrade_dry_run import dry_run_upgrade
-from rayrdma.actors.replicated.common import background_failures
-from rayrdma.actors.replicated.common.ray_tasks import ray_method
-from rayrdma.actors.replicated.hosting.status_collection import collect_status, query_replicas
-from rayrdma.actors.replicated.node.errors import ActorStopped, DirectoryGone
-from rayrdma.actors.replicated.node.heartbeats import Priority
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.actors.replicated.node.markers import has_died_in, has_uncommitted_death
-from rayrdma.actors.replicated.node.membership import ReplicaId
-from rayrdma.actors.replicated.node.segments import MachineShares
-from rayrdma.actors.replicated.persistence.ownership import check_storage_is_shared
-from rayrdma.actors.replicated.replica.blocked_leader import RunningCall, end_running_call, find_running_call
-from rayrdma.actors.replicated.replica.directory_protocol import Directory
-from rayrdma.actors.replicated.replica.runner import LocalReplica
-from rayrdma.actors.replicated.replica.supervisor import RESTART_JOB
-from rayrdma.actors.replicated.replica.watchdog import PoolWatchdog
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
-from rayrdma.actors.replicated.spec.status import (
+from rayrdma.framework.caller.sessions.blocking import LogClient
+from rayrdma.framework.caller.sessions.placement_dialers import RelocatingDialer
+from rayrdma.framework.code.importer import BundleImporter
+from rayrdma.framework.code.upgrade_dry_run import dry_run_upgrade
+from rayrdma.framework.common import background_failures
+from rayrdma.framework.common.ray_tasks import ray_method
+from rayrdma.framework.core.consensus.interface import CodeUnavailable
+from rayrdma.framework.core.inspection.records import CallInfo
+from rayrdma.framework.hosting.status_collection import collect_status, query_replicas
+from rayrdma.framework.node.errors import ActorStopped, DirectoryGone
+from rayrdma.framework.node.heartbeats import Priority
+from rayrdma.framework.node.log_directory import LogDirectory
+from rayrdma.framework.node.markers import has_died_in, has_uncommitted_death
+from rayrdma.framework.node.membership import ReplicaId
+from rayrdma.framework.node.segments import MachineShares
+from rayrdma.framework.persistence.ownership import check_storage_is_shared
+from rayrdma.framework.replica.blocked_leader import RunningCall, end_running_call, find_running_call
+from rayrdma.framework.replica.directory_protocol import Directory
+from rayrdma.framework.replica.runner import LocalReplica
+from rayrdma.framework.replica.supervisor import RESTART_JOB
+from rayrdma.framework.replica.watchdog import PoolWatchdog
+from rayrdma.framework.spec.actor_spec import ActorSpec
+from rayrdma.framework.spec.status import (
     NOT_PARTICIPATING,
     Failure,
     ReplicaStatus,
@@ -53,8 +52,9 @@ from rayrdma.actors.replicated.spec.status import (
     local_failures,
 )
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.consensus.interface import CodeUnavailable
-from rayrdma.replication.inspection.records import CallInfo
+from rayrdma.system.process.omega import pid_namespace
+from rayrdma.system.ray_support.head import head
+from rayrdma.system.ray_support.nodes import this_node_id
 from rayrdma.transports.service import FrameHandler
 from rayrdma.transports.tcp import TcpServer
 from rayrdma.version import FORMAT, VERSION

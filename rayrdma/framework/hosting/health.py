@@ -7,16 +7,16 @@ from collections.abc import Callable, Set
 
 import ray
 
-from rayrdma.actors.ray_support.nodes import (
+from rayrdma.framework.caller.refs.ray_actors import gateways_of
+from rayrdma.framework.hosting.activity import ActivityMonitor
+from rayrdma.framework.hosting.manager_jobs import ManagerJobs
+from rayrdma.framework.hosting.metrics import StatusMetrics
+from rayrdma.framework.spec.limits import LARGE_STATE_BYTES, LARGE_STATE_REPLICAS
+from rayrdma.framework.spec.status import NOT_PARTICIPATING, Status
+from rayrdma.system.ray_support.nodes import (
     NAMESPACE,
 )
-from rayrdma.actors.replicated.caller.refs.ray_actors import gateways_of
-from rayrdma.actors.replicated.hosting.activity import ActivityMonitor
-from rayrdma.actors.replicated.hosting.manager_jobs import ManagerJobs
-from rayrdma.actors.replicated.hosting.metrics import StatusMetrics
-from rayrdma.actors.replicated.spec.limits import LARGE_STATE_BYTES, LARGE_STATE_REPLICAS
-from rayrdma.actors.replicated.spec.status import NOT_PARTICIPATING, Status
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.steady_clock import monotonic
 
 HEALTH_CHECK_INTERVAL_S, IDLE_HEALTH_CHECK_INTERVAL_S = 5.0, 30.0
 """The interval between health checks, and the longer one that applies while the actor is healthy and idle."""

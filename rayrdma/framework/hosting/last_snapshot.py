@@ -5,9 +5,9 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 
-from rayrdma.actors.replicated.caller.refs.ray_actors import gateways_of
-from rayrdma.actors.replicated.common.ray_tasks import get_result
-from rayrdma.actors.replicated.spec.status import Status
+from rayrdma.framework.caller.refs.ray_actors import gateways_of
+from rayrdma.framework.common.ray_tasks import get_result
+from rayrdma.framework.spec.status import Status
 from rayrdma.model.errors import EnvironmentProblem
 
 ATTEMPTS, RETRY_DELAY_S = 10, 0.5

@@ -26,24 +26,14 @@ from functools import partial
 
 import ray
 
-from rayrdma.actors.ray_support.autoscaler import NodeRequest
-from rayrdma.actors.ray_support.nodes import (
-    actors_of,
-    addresses,
-    draining,
-    raylet,
-    this_node_id,
-    was_restarted,
-)
-from rayrdma.actors.ray_support.ray_private import actor_class_by_name, has_job_ended
-from rayrdma.actors.ray_support.spread_record import forget_spread, record_spread, spread_nodes
-from rayrdma.actors.replicated.caller.refs.ray_actors import stop_helper_actors
-from rayrdma.actors.replicated.common import background_failures
-from rayrdma.actors.replicated.common.ray_tasks import ray_method
-from rayrdma.actors.replicated.common.scheduler import NEVER, Job
-from rayrdma.actors.replicated.hosting.activity import ActivityMonitor
-from rayrdma.actors.replicated.hosting.gateway import CALLS_GROUP, GATEWAY_RAY_OPTIONS, Gateway
-from rayrdma.actors.replicated.hosting.health import (
+from rayrdma.framework.caller.refs.ray_actors import stop_helper_actors
+from rayrdma.framework.common import background_failures
+from rayrdma.framework.common.ray_tasks import ray_method
+from rayrdma.framework.common.scheduler import NEVER, Job
+from rayrdma.framework.core.consensus.entries import MemorySet
+from rayrdma.framework.hosting.activity import ActivityMonitor
+from rayrdma.framework.hosting.gateway import CALLS_GROUP, GATEWAY_RAY_OPTIONS, Gateway
+from rayrdma.framework.hosting.health import (
     HEALTH_CHECK_INTERVAL_S,
     SIZE_CHECK_INTERVAL_S,
     HealthChecks,
@@ -51,42 +41,52 @@ from rayrdma.actors.replicated.hosting.health import (
     rebalance_replicas,
     scale_replicas_to_state,
 )
-from rayrdma.actors.replicated.hosting.last_snapshot import store_snapshot
-from rayrdma.actors.replicated.hosting.manager_jobs import ManagerJobs, is_orphaned
-from rayrdma.actors.replicated.hosting.placement import MemoryPlacement
-from rayrdma.actors.replicated.hosting.replica_actor import assign_replicas, release_free_heap, start_replica_actors
-from rayrdma.actors.replicated.hosting.reservation import replica_resources
-from rayrdma.actors.replicated.hosting.spare_nodes import SpareNodes
-from rayrdma.actors.replicated.hosting.spreading import MIN_SPREAD_NODES, SPREAD_CHECK_INTERVAL_S, SpreadPlanner
-from rayrdma.actors.replicated.hosting.ttl import CREATION_GRACE_S, TTL_RETRY_DELAY_S, check_ttl, run_finalizers
-from rayrdma.actors.replicated.node.errors import (
+from rayrdma.framework.hosting.last_snapshot import store_snapshot
+from rayrdma.framework.hosting.manager_jobs import ManagerJobs, is_orphaned
+from rayrdma.framework.hosting.placement import MemoryPlacement
+from rayrdma.framework.hosting.replica_actor import assign_replicas, release_free_heap, start_replica_actors
+from rayrdma.framework.hosting.reservation import replica_resources
+from rayrdma.framework.hosting.spare_nodes import SpareNodes
+from rayrdma.framework.hosting.spreading import MIN_SPREAD_NODES, SPREAD_CHECK_INTERVAL_S, SpreadPlanner
+from rayrdma.framework.hosting.ttl import CREATION_GRACE_S, TTL_RETRY_DELAY_S, check_ttl, run_finalizers
+from rayrdma.framework.node.errors import (
     ActorStopped,
     DirectoryGone,
     MajorityLost,
     SharedMemoryFull,
     explain_full_shared_memory,
 )
-from rayrdma.actors.replicated.node.heartbeats import Priority
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.actors.replicated.node.segments import MachineShare
-from rayrdma.actors.replicated.persistence.ownership import begin_epoch, end_epoch, write_first_heartbeat
-from rayrdma.actors.replicated.persistence.storage_config import publish_takeover
-from rayrdma.actors.replicated.replica.directory_protocol import Directory
-from rayrdma.actors.replicated.replica.supervisor import RESTART_DELAY_S, RESTART_JOB
-from rayrdma.actors.replicated.spec.actor_spec import (
+from rayrdma.framework.node.heartbeats import Priority
+from rayrdma.framework.node.log_directory import LogDirectory
+from rayrdma.framework.node.segments import MachineShare
+from rayrdma.framework.persistence.ownership import begin_epoch, end_epoch, write_first_heartbeat
+from rayrdma.framework.persistence.storage_config import publish_takeover
+from rayrdma.framework.replica.directory_protocol import Directory
+from rayrdma.framework.replica.supervisor import RESTART_DELAY_S, RESTART_JOB
+from rayrdma.framework.spec.actor_spec import (
     ActorSpec,
     ManagerUnavailable,
     NotRestored,
     OwnedElsewhere,
     VerbsUnavailable,
 )
-from rayrdma.actors.replicated.spec.lost_names import forget_log, forget_storage, record_log
-from rayrdma.actors.replicated.spec.spec_store import SpecKey, delete_spec, load_spec
-from rayrdma.actors.replicated.spec.status import Status
+from rayrdma.framework.spec.lost_names import forget_log, forget_storage, record_log
+from rayrdma.framework.spec.spec_store import SpecKey, delete_spec, load_spec
+from rayrdma.framework.spec.status import Status
+from rayrdma.framework.storage.journal import Moved
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.model.quorums import majority
-from rayrdma.replication.consensus.entries import MemorySet
-from rayrdma.storage.journal import Moved
+from rayrdma.system.ray_support.autoscaler import NodeRequest
+from rayrdma.system.ray_support.nodes import (
+    actors_of,
+    addresses,
+    draining,
+    raylet,
+    this_node_id,
+    was_restarted,
+)
+from rayrdma.system.ray_support.ray_private import actor_class_by_name, has_job_ended
+from rayrdma.system.ray_support.spread_record import forget_spread, record_spread, spread_nodes
 from rayrdma.transports.shm import NoRoom
 
 REFUSAL_LINGER_S = 5.0

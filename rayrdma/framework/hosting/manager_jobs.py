@@ -6,15 +6,15 @@ import contextlib
 import threading
 from collections.abc import Callable, Iterator
 
-from rayrdma.actors.process.omega import is_process_dead
-from rayrdma.actors.ray_support.nodes import (
-    raylet,
-)
-from rayrdma.actors.replicated.common import background_failures
-from rayrdma.actors.replicated.common.scheduler import NEVER, Job
-from rayrdma.actors.replicated.node.errors import (
+from rayrdma.framework.common import background_failures
+from rayrdma.framework.common.scheduler import NEVER, Job
+from rayrdma.framework.node.errors import (
     ActorStopped,
     DirectoryGone,
+)
+from rayrdma.system.process.omega import is_process_dead
+from rayrdma.system.ray_support.nodes import (
+    raylet,
 )
 
 

@@ -23,29 +23,29 @@ from typing import Any
 import msgspec
 import ray
 
-from rayrdma.actors.process.omega import is_process_dead
-from rayrdma.actors.ray_support.nodes import actors_of, raylet, this_node_id, was_restarted
-from rayrdma.actors.ray_support.ray_private import actor_class_by_name
-from rayrdma.actors.replicated.common import background_failures
-from rayrdma.actors.replicated.common.scheduler import Job
-from rayrdma.actors.replicated.hosting.verbs_host import VerbsHost
-from rayrdma.actors.replicated.node.blob_service import BLOB_PART, BlobService
-from rayrdma.actors.replicated.node.errors import (
+from rayrdma.framework.common import background_failures
+from rayrdma.framework.common.scheduler import Job
+from rayrdma.framework.core.consensus.entries import NOTES, LogShape, MemorySet, SnapshotHeader
+from rayrdma.framework.hosting.verbs_host import VerbsHost
+from rayrdma.framework.node.blob_service import BLOB_PART, BlobService
+from rayrdma.framework.node.errors import (
     DirectoryGone,
     MajorityLost,
     SharedMemoryFull,
     explain_full_shared_memory,
 )
-from rayrdma.actors.replicated.node.heartbeats import EXECUTING, heartbeat_region
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.actors.replicated.node.markers import add_strike, has_died_in, is_executing
-from rayrdma.actors.replicated.node.segments import VERBS_LOG, MachineShares
-from rayrdma.actors.replicated.replica.blocked_leader import RunningCall, end_running_call, find_running_call
-from rayrdma.actors.replicated.replica.watchdog import PoolWatchdog, StrikeForwarder
-from rayrdma.actors.replicated.spec.status import Failure, local_failures
+from rayrdma.framework.node.heartbeats import EXECUTING, heartbeat_region
+from rayrdma.framework.node.log_directory import LogDirectory
+from rayrdma.framework.node.markers import add_strike, has_died_in, is_executing
+from rayrdma.framework.node.segments import VERBS_LOG, MachineShares
+from rayrdma.framework.replica.blocked_leader import RunningCall, end_running_call, find_running_call
+from rayrdma.framework.replica.watchdog import PoolWatchdog, StrikeForwarder
+from rayrdma.framework.spec.status import Failure, local_failures
 from rayrdma.model.operations import READ_REGION
 from rayrdma.model.regions import ENCODE, Region
-from rayrdma.replication.consensus.entries import NOTES, LogShape, MemorySet, SnapshotHeader
+from rayrdma.system.process.omega import is_process_dead
+from rayrdma.system.ray_support.nodes import actors_of, raylet, this_node_id, was_restarted
+from rayrdma.system.ray_support.ray_private import actor_class_by_name
 from rayrdma.transports.direct import Direct
 from rayrdma.transports.sealed import new_key
 from rayrdma.transports.service import FrameHandler, MemoryService, as_bytes

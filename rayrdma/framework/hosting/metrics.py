@@ -6,9 +6,9 @@ import time
 
 from ray.util.metrics import Counter, Gauge
 
-from rayrdma.actors.replicated.common.metric_labels import metric_label
-from rayrdma.actors.replicated.spec.diagnosis import has_current_figures
-from rayrdma.actors.replicated.spec.status import Status
+from rayrdma.framework.common.metric_labels import metric_label
+from rayrdma.framework.spec.diagnosis import has_current_figures
+from rayrdma.framework.spec.status import Status
 
 FAILOVER_WINDOW_S = 15 * 60
 

@@ -20,7 +20,21 @@ from typing import Any
 import ray
 from ray.exceptions import ActorUnschedulableError, GetTimeoutError, RayActorError, RayTaskError
 
-from rayrdma.actors.ray_support.nodes import (
+from rayrdma.framework.caller.refs.ray_actors import SHUTDOWN_TIMEOUT_S
+from rayrdma.framework.caller.sessions.blocking import LogClient
+from rayrdma.framework.common import background_failures
+from rayrdma.framework.core.consensus.entries import Configure, MemorySet
+from rayrdma.framework.hosting.memory_actor import ObjectMemoryActor
+from rayrdma.framework.hosting.transport_choice import choose_transport
+from rayrdma.framework.node.errors import DirectoryGone, MajorityLost, SharedMemoryFull
+from rayrdma.framework.node.log_directory import LogDirectory
+from rayrdma.framework.node.port_check import check_ports_reachable
+from rayrdma.framework.node.segments import MachineShare, MachineShares
+from rayrdma.framework.spec.actor_spec import ActorSpec, VerbsUnavailable
+from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.model.quorums import majority
+from rayrdma.system.needs import ANY, Needs
+from rayrdma.system.ray_support.nodes import (
     actors_of,
     addresses,
     draining,
@@ -30,21 +44,7 @@ from rayrdma.actors.ray_support.nodes import (
     pinned_actor_options,
     this_node_id,
 )
-from rayrdma.actors.replicated.caller.refs.ray_actors import SHUTDOWN_TIMEOUT_S
-from rayrdma.actors.replicated.caller.sessions.blocking import LogClient
-from rayrdma.actors.replicated.common import background_failures
-from rayrdma.actors.replicated.hosting.memory_actor import ObjectMemoryActor
-from rayrdma.actors.replicated.hosting.transport_choice import choose_transport
-from rayrdma.actors.replicated.node.errors import DirectoryGone, MajorityLost, SharedMemoryFull
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.actors.replicated.node.port_check import check_ports_reachable
-from rayrdma.actors.replicated.node.segments import MachineShare, MachineShares
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, VerbsUnavailable
-from rayrdma.clusters.needs import ANY, Needs
-from rayrdma.model.errors import EnvironmentProblem, UsageError
-from rayrdma.model.quorums import majority
-from rayrdma.replication.consensus.entries import Configure, MemorySet
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.steady_clock import monotonic
 
 SNAPSHOT_POLL_INTERVAL_S = 0.02
 """The interval between checks of whether the new memories have a snapshot during a move."""

@@ -17,22 +17,22 @@ from typing import Any
 import ray
 from ray.exceptions import ActorDiedError
 
-from rayrdma.actors.ray_support.nodes import NAMESPACE, pinned_actor_options, this_node_id
-from rayrdma.actors.ray_support.ray_private import actor_class_by_name
-from rayrdma.actors.replicated.common import background_failures
-from rayrdma.actors.replicated.common.ray_tasks import ray_method
-from rayrdma.actors.replicated.common.scheduler import Job
-from rayrdma.actors.replicated.hosting.gateway import (
+from rayrdma.framework.common import background_failures
+from rayrdma.framework.common.ray_tasks import ray_method
+from rayrdma.framework.common.scheduler import Job
+from rayrdma.framework.hosting.gateway import (
     CALLS_GROUP,
     CRASH_LOOP_WINDOW_S,
     GATEWAY_RAY_OPTIONS,
     Gateway,
 )
-from rayrdma.actors.replicated.node.errors import ActorStopped
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.actors.replicated.replica.directory_protocol import Directory
-from rayrdma.actors.replicated.replica.supervisor import RESTART_DELAY_S, RESTART_JOB
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, ManagerUnavailable, spec_from_response
+from rayrdma.framework.node.errors import ActorStopped
+from rayrdma.framework.node.log_directory import LogDirectory
+from rayrdma.framework.replica.directory_protocol import Directory
+from rayrdma.framework.replica.supervisor import RESTART_DELAY_S, RESTART_JOB
+from rayrdma.framework.spec.actor_spec import ActorSpec, ManagerUnavailable, spec_from_response
+from rayrdma.system.ray_support.nodes import NAMESPACE, pinned_actor_options, this_node_id
+from rayrdma.system.ray_support.ray_private import actor_class_by_name
 from rayrdma.version import FORMAT
 
 KILL_WAIT_S = 10.0

@@ -13,13 +13,13 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
-from rayrdma.actors.ray_support.hash_seed import hash_seed_options
-from rayrdma.actors.ray_support.nodes import first_nodes
-from rayrdma.actors.ray_support.ray_private import free_resources_by_node
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
-from rayrdma.clusters.needs import Needs
+from rayrdma.framework.spec.actor_spec import ActorSpec
 from rayrdma.model.errors import UsageError
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.needs import Needs
+from rayrdma.system.ray_support.hash_seed import hash_seed_options
+from rayrdma.system.ray_support.nodes import first_nodes
+from rayrdma.system.ray_support.ray_private import free_resources_by_node
+from rayrdma.system.steady_clock import monotonic
 
 FREE_RESOURCES_TIMEOUT_S, FREE_RESOURCES_POLL_S = 3.0, 0.1
 """How long a creation waits for free resources, and how often it checks. Ray reports a release with a delay."""

@@ -7,7 +7,7 @@ from itertools import islice
 import ray
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from rayrdma.actors.replicated.hosting.placement import MemoryPlacement
+from rayrdma.framework.hosting.placement import MemoryPlacement
 
 
 class SpareNodes:

@@ -13,12 +13,12 @@ from __future__ import annotations
 
 import logging
 
-from rayrdma.actors.ray_support.nodes import draining, run_on_nodes, this_node_id
-from rayrdma.actors.replicated.hosting.placement import choose_nodes
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.actors.replicated.persistence.ownership import is_storage_visible
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
+from rayrdma.framework.hosting.placement import choose_nodes
+from rayrdma.framework.node.log_directory import LogDirectory
+from rayrdma.framework.persistence.ownership import is_storage_visible
+from rayrdma.framework.spec.actor_spec import ActorSpec
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.system.ray_support.nodes import draining, run_on_nodes, this_node_id
 
 SPREAD_CHECK_INTERVAL_S = 5.0
 MIN_SPREAD_NODES = 3

@@ -8,19 +8,17 @@ from typing import Any
 import ray
 from ray.exceptions import ActorUnschedulableError, GetTimeoutError, RayActorError
 
-from rayrdma.actors.process.omega import is_process_dead
-from rayrdma.actors.ray_support.head import head
-from rayrdma.actors.ray_support.nodes import actor_names, actors_of, addresses, draining
-from rayrdma.actors.replicated.caller.refs.ray_actors import gateways_of
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.actors.replicated.node.port_check import probe_port
-from rayrdma.actors.replicated.node.transport import VERBS
-from rayrdma.actors.replicated.replica.call_settler import SETTLE_JOB
-from rayrdma.actors.replicated.replica.journaler import JOURNAL_JOB
-from rayrdma.actors.replicated.replica.status_stuck import STUCK_JOB
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
-from rayrdma.actors.replicated.spec.limits import LARGE_STATE_BYTES, LARGE_STATE_REPLICAS
-from rayrdma.actors.replicated.spec.status import (
+from rayrdma.framework.caller.refs.ray_actors import gateways_of
+from rayrdma.framework.core.inspection.records import CallInfo
+from rayrdma.framework.node.log_directory import LogDirectory
+from rayrdma.framework.node.port_check import probe_port
+from rayrdma.framework.node.transport import VERBS
+from rayrdma.framework.replica.call_settler import SETTLE_JOB
+from rayrdma.framework.replica.journaler import JOURNAL_JOB
+from rayrdma.framework.replica.status_stuck import STUCK_JOB
+from rayrdma.framework.spec.actor_spec import ActorSpec
+from rayrdma.framework.spec.limits import LARGE_STATE_BYTES, LARGE_STATE_REPLICAS
+from rayrdma.framework.spec.status import (
     ALL_MEMBERS,
     MAX_LISTED_LEADERS,
     NOT_PARTICIPATING,
@@ -30,7 +28,9 @@ from rayrdma.actors.replicated.spec.status import (
     Status,
     tolerated_node_losses,
 )
-from rayrdma.replication.inspection.records import CallInfo
+from rayrdma.system.process.omega import is_process_dead
+from rayrdma.system.ray_support.head import head
+from rayrdma.system.ray_support.nodes import actor_names, actors_of, addresses, draining
 from rayrdma.transports.verbs.here import RDMA_JOB
 
 STATUS_RESPONSE_TIMEOUT_S = 1.0

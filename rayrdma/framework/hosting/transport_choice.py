@@ -10,8 +10,8 @@ from typing import Any, NamedTuple
 
 import ray
 
-from rayrdma.actors.ray_support.nodes import addresses
-from rayrdma.actors.replicated.node.transport import VERBS
+from rayrdma.framework.node.transport import VERBS
+from rayrdma.system.ray_support.nodes import addresses
 
 
 class Choice(NamedTuple):

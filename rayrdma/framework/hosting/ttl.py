@@ -1,6 +1,6 @@
 """Stops a stand-alone actor that has had no call for its ttl. The check is a job of the actor's manager.
 
-The log decides whether the actor has expired: see `rayrdma.replication.consensus.expiry`.
+The log decides whether the actor has expired: see `rayrdma.framework.core.consensus.expiry`.
 """
 
 from __future__ import annotations
@@ -10,15 +10,15 @@ from contextlib import suppress
 
 from ray.exceptions import GetTimeoutError
 
-from rayrdma.actors.replicated.caller.refs.ray_actors import SHUTDOWN_TIMEOUT_S
-from rayrdma.actors.replicated.caller.sessions.blocking import LogClient
-from rayrdma.actors.replicated.common.scheduler import NEVER
+from rayrdma.framework.caller.refs.ray_actors import SHUTDOWN_TIMEOUT_S
+from rayrdma.framework.caller.sessions.blocking import LogClient
+from rayrdma.framework.common.scheduler import NEVER
+from rayrdma.framework.core.consensus.expiry import CHECK_TTL, EXPIRE_NOW
+from rayrdma.framework.core.consensus.serving import ReadCall
+from rayrdma.framework.core.serde.calls import NO_ARGUMENTS, pack, unpack
+from rayrdma.framework.core.serde.finalizers import FINALIZER_TIMEOUT_S
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.consensus.expiry import CHECK_TTL, EXPIRE_NOW
-from rayrdma.replication.consensus.serving import ReadCall
-from rayrdma.replication.serde.calls import NO_ARGUMENTS, pack, unpack
-from rayrdma.replication.serde.finalizers import FINALIZER_TIMEOUT_S
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.steady_clock import monotonic
 
 TTL_CHECK_TIMEOUT_S = 10.0
 TTL_RETRY_DELAY_S = 1.0

@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING
 
 import ray
 
-from rayrdma.actors.replicated.common import background_failures
-from rayrdma.actors.replicated.node.heartbeats import heartbeat_region
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.actors.replicated.node.segments import VERBS_HEARTBEATS
+from rayrdma.framework.common import background_failures
+from rayrdma.framework.node.heartbeats import heartbeat_region
+from rayrdma.framework.node.log_directory import LogDirectory
+from rayrdma.framework.node.segments import VERBS_HEARTBEATS
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import Region
 from rayrdma.transports.verbs.files import why_unsupported

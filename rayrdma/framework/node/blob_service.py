@@ -7,11 +7,11 @@ from contextlib import suppress
 
 import msgspec
 
-from rayrdma.actors.replicated.node.errors import SharedMemoryFull, explain_full_shared_memory
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.actors.replicated.node.segments import pin_owner
+from rayrdma.framework.node.errors import SharedMemoryFull, explain_full_shared_memory
+from rayrdma.framework.node.log_directory import LogDirectory
+from rayrdma.framework.node.segments import pin_owner
 from rayrdma.model.regions import ENCODE, Record
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.steady_clock import monotonic
 
 BLOB_PART = 1 << 30
 """What a `TcpEnd` names in place of a memory in order to reach this service."""

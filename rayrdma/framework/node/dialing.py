@@ -9,11 +9,11 @@ from __future__ import annotations
 import contextlib
 from typing import Protocol
 
-from rayrdma.actors.process.omega import is_process_running
-from rayrdma.actors.replicated.node.errors import ActorStopped, DirectoryGone
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.actors.replicated.node.segments import MachineShare, MachineShares
+from rayrdma.framework.node.errors import ActorStopped, DirectoryGone
+from rayrdma.framework.node.log_directory import LogDirectory
+from rayrdma.framework.node.segments import MachineShare, MachineShares
 from rayrdma.model.regions import Record
+from rayrdma.system.process.omega import is_process_running
 from rayrdma.transports.local_socket import LocalSocketClient
 from rayrdma.transports.message_stream import Message
 from rayrdma.transports.tcp import TcpCaller

@@ -6,9 +6,9 @@ from enum import IntEnum
 
 import msgspec
 
-from rayrdma.actors.process.omega import HEARTBEATS
 from rayrdma.model.permissions import everyone
 from rayrdma.model.regions import Region
+from rayrdma.system.process.omega import HEARTBEATS
 
 
 class Priority(IntEnum):

@@ -22,15 +22,15 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from rayrdma.actors.process.sweeper import create_swept_directory
-from rayrdma.actors.replicated.node.errors import DirectoryGone, MajorityLost, explain_full_shared_memory
-from rayrdma.actors.replicated.node.membership import Membership
-from rayrdma.actors.replicated.node.ray_user import trust_ray_user
-from rayrdma.actors.replicated.node.segments import SHAPE_FILE, MachineShare, MachineShares, Segments
+from rayrdma.framework.core.consensus.entries import LogShape, MemorySet
+from rayrdma.framework.node.errors import DirectoryGone, MajorityLost, explain_full_shared_memory
+from rayrdma.framework.node.membership import Membership
+from rayrdma.framework.node.ray_user import trust_ray_user
+from rayrdma.framework.node.segments import SHAPE_FILE, MachineShare, MachineShares, Segments
+from rayrdma.framework.storage.journal import Moved
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import Region
-from rayrdma.replication.consensus.entries import LogShape, MemorySet
-from rayrdma.storage.journal import Moved
+from rayrdma.system.process.sweeper import create_swept_directory
 from rayrdma.transports import SHARED_MEMORY
 from rayrdma.transports.blob_files import BlobFiles
 from rayrdma.transports.ownership import check_directory, is_private, open_trusted

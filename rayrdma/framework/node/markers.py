@@ -20,11 +20,11 @@ from typing import NamedTuple
 
 import msgspec
 
-from rayrdma.actors.process.omega import is_process_dead, is_process_running
+from rayrdma.framework.core.coroutines.named_calls import MAX_ID_CHARS
+from rayrdma.framework.core.state_machine.outbox_records import OUTBOX_PREFIX
+from rayrdma.framework.core.state_machine.outcomes import LOOP_COMMANDS
 from rayrdma.model.regions import ENCODE, Record
-from rayrdma.replication.coroutines.named_calls import MAX_ID_CHARS
-from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
-from rayrdma.replication.state_machine.outcomes import LOOP_COMMANDS
+from rayrdma.system.process.omega import is_process_dead, is_process_running
 
 STRIKE_LIFETIME_S = 30.0
 """How long a strike counts before it expires."""

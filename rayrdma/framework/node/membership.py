@@ -23,12 +23,12 @@ from typing import NamedTuple
 
 import msgspec
 
-from rayrdma.actors.process.omega import is_process_dead, is_process_running, pid_namespace
-from rayrdma.actors.process.robust_mutex import RobustMutex
-from rayrdma.actors.replicated.node.errors import DirectoryGone
-from rayrdma.actors.replicated.node.metadata import write_metadata
+from rayrdma.framework.node.errors import DirectoryGone
+from rayrdma.framework.node.metadata import write_metadata
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.system.process.omega import is_process_dead, is_process_running, pid_namespace
+from rayrdma.system.process.robust_mutex import RobustMutex
 from rayrdma.transports.ownership import UntrustedPath, read_private
 
 PID_NAMESPACE_FILE = "pid-namespace"

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import socket
 
-from rayrdma.actors.ray_support.nodes import this_node_id
-from rayrdma.actors.replicated.node.segments import MachineShare, MachineShares
+from rayrdma.framework.node.segments import MachineShare, MachineShares
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.system.ray_support.nodes import this_node_id
 from rayrdma.transports.endpoints import host_and_port
 
 PORT_CONNECT_TIMEOUT_S = 3.0

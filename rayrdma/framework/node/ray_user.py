@@ -6,7 +6,7 @@ import contextlib
 import os
 from pathlib import Path
 
-from rayrdma.actors.ray_support.ray_private import raylet_socket
+from rayrdma.system.ray_support.ray_private import raylet_socket
 from rayrdma.transports.ownership import trust_user
 
 OVERFLOW_UID = Path("/proc/sys/kernel/overflowuid")

@@ -18,13 +18,13 @@ from typing import TypeAlias
 
 import msgspec
 
-from rayrdma.actors.replicated.node.errors import DirectoryGone
-from rayrdma.actors.replicated.node.heartbeats import heartbeat_region
-from rayrdma.actors.replicated.node.metadata import write_metadata
-from rayrdma.actors.replicated.node.transport import SHM, TCP, VERBS
+from rayrdma.framework.core.consensus.entries import LOG, LogShape, MemorySet, snapshot_region
+from rayrdma.framework.node.errors import DirectoryGone
+from rayrdma.framework.node.heartbeats import heartbeat_region
+from rayrdma.framework.node.metadata import write_metadata
+from rayrdma.framework.node.transport import SHM, TCP, VERBS
 from rayrdma.model.cached import cached_property
 from rayrdma.model.regions import Record, Region
-from rayrdma.replication.consensus.entries import LOG, LogShape, MemorySet, snapshot_region
 from rayrdma.transports.blob_files import BlobFiles
 from rayrdma.transports.ownership import check_directory, read_private
 from rayrdma.transports.shm import BadSegment, Segment

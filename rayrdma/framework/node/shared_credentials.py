@@ -12,12 +12,18 @@ from typing import Any
 import msgspec
 from ray.experimental.internal_kv import _internal_kv_get, _internal_kv_put
 
-from rayrdma.actors.ray_support.head import head
-from rayrdma.actors.ray_support.nodes import NAMESPACE, connection
-from rayrdma.actors.replicated.common.fork_hooks import forks
+from rayrdma.framework.common.fork_hooks import forks
+from rayrdma.framework.storage.bucket import take_credentials
+from rayrdma.framework.storage.credentials import (
+    Credentials,
+    keyring,
+    merge_credentials,
+    split_credentials,
+    storage_key,
+)
 from rayrdma.process_state import per_process
-from rayrdma.storage.bucket import take_credentials
-from rayrdma.storage.credentials import Credentials, keyring, merge_credentials, split_credentials, storage_key
+from rayrdma.system.ray_support.head import head
+from rayrdma.system.ray_support.nodes import NAMESPACE, connection
 
 _decode = msgspec.msgpack.Decoder(tuple[Credentials, ...]).decode
 _shared: dict[str, tuple[tuple[str, str] | None, frozenset[Credentials]]] = per_process(dict)

@@ -1,1 +1,1 @@
-"""What Ray's functions do inside a replicated method. ``replication/state_machine/outside_calls.py`` has the rules."""
+"""What Ray's functions do inside a replicated method. ``core/state_machine/outside_calls.py`` has the rules."""

@@ -16,25 +16,25 @@ from ray.actor import ActorHandle
 from ray.exceptions import ActorUnschedulableError
 from ray.experimental.internal_kv import _internal_kv_del, _internal_kv_get, _internal_kv_put
 
-from rayrdma.actors.ray_support.nodes import NAMESPACE, actors_of
-from rayrdma.actors.replicated.outside import blocking
-from rayrdma.actors.replicated.outside.calls import add_call
-from rayrdma.actors.replicated.outside.context import begin_effect, outside_method, running_machine, writing_machine
-from rayrdma.actors.replicated.outside.handles import DurableHandle, call_to, durable_handle
-from rayrdma.actors.replicated.outside.options import environment_option, with_typed_environment
-from rayrdma.actors.replicated.outside.placement_groups import check_group_exists
-from rayrdma.actors.replicated.outside.references import DurableRef
+from rayrdma.framework.core.consensus.interface import READ_MOMENT
+from rayrdma.framework.core.serde.calls import pack
+from rayrdma.framework.core.serde.digest import decompose_part, digest
+from rayrdma.framework.core.serde.inputs import with_inputs
+from rayrdma.framework.core.serde.references import noting_pending
+from rayrdma.framework.core.serde.values import dump, load_received
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.execution import Launcher
+from rayrdma.framework.core.state_machine.outbox_records import OutsideCall
+from rayrdma.framework.outside import blocking
+from rayrdma.framework.outside.calls import add_call
+from rayrdma.framework.outside.context import begin_effect, outside_method, running_machine, writing_machine
+from rayrdma.framework.outside.handles import DurableHandle, call_to, durable_handle
+from rayrdma.framework.outside.options import environment_option, with_typed_environment
+from rayrdma.framework.outside.placement_groups import check_group_exists
+from rayrdma.framework.outside.references import DurableRef
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.interface import READ_MOMENT
-from rayrdma.replication.serde.calls import pack
-from rayrdma.replication.serde.digest import decompose_part, digest
-from rayrdma.replication.serde.inputs import with_inputs
-from rayrdma.replication.serde.references import noting_pending
-from rayrdma.replication.serde.values import dump, load_received
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.execution import Launcher
-from rayrdma.replication.state_machine.outbox_records import OutsideCall
+from rayrdma.system.ray_support.nodes import NAMESPACE, actors_of
 
 KILL = "ray.kill"
 """The method of an `OutsideCall` that kills its actor."""

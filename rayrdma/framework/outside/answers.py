@@ -9,14 +9,14 @@ from typing import Any
 import ray
 from ray.exceptions import GetTimeoutError, LocalRayletDiedError, RayError, RayTaskError
 
-from rayrdma.actors.replicated.outside.error_secrets import MaskedError
-from rayrdma.replication.serde.array_arguments import RESULT_REDUCERS
-from rayrdma.replication.serde.calls import pack_exception, unpack
-from rayrdma.replication.serde.inputs import with_inputs
-from rayrdma.replication.serde.pickling import Reduced
-from rayrdma.replication.serde.plain_errors import is_plain, plain_error
-from rayrdma.replication.serde.references import noting_pending
-from rayrdma.replication.serde.values import dump, load_own
+from rayrdma.framework.core.serde.array_arguments import RESULT_REDUCERS
+from rayrdma.framework.core.serde.calls import pack_exception, unpack
+from rayrdma.framework.core.serde.inputs import with_inputs
+from rayrdma.framework.core.serde.pickling import Reduced
+from rayrdma.framework.core.serde.plain_errors import is_plain, plain_error
+from rayrdma.framework.core.serde.references import noting_pending
+from rayrdma.framework.core.serde.values import dump, load_own
+from rayrdma.framework.outside.error_secrets import MaskedError
 
 
 class NotReady(Exception):

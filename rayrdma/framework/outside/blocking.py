@@ -11,18 +11,18 @@ from weakref import WeakSet
 import ray
 from ray.exceptions import GetTimeoutError
 
-from rayrdma.actors.replicated.determinism.clock import advance_clock
-from rayrdma.actors.replicated.outside.answers import fetch_answer
-from rayrdma.actors.replicated.outside.context import begin_effect, outside_method, running_machine
+from rayrdma.framework.core.consensus.interface import READ_MOMENT
+from rayrdma.framework.core.serde.calls import error_in
+from rayrdma.framework.core.serde.references import Reference
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.context import predates_steps
+from rayrdma.framework.core.state_machine.execution import Launcher
+from rayrdma.framework.core.state_machine.outbox_records import Cancellation, OutsideCall, Settlement, Withdrawal
+from rayrdma.framework.determinism.clock import advance_clock
+from rayrdma.framework.outside.answers import fetch_answer
+from rayrdma.framework.outside.context import begin_effect, outside_method, running_machine
 from rayrdma.model.errors import UsageError
 from rayrdma.process_state import per_process
-from rayrdma.replication.consensus.interface import READ_MOMENT
-from rayrdma.replication.serde.calls import error_in
-from rayrdma.replication.serde.references import Reference
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.context import predates_steps
-from rayrdma.replication.state_machine.execution import Launcher
-from rayrdma.replication.state_machine.outbox_records import Cancellation, OutsideCall, Settlement, Withdrawal
 
 MAX_FUTILE_POLLS = 1000
 """How often one call may poll a reference that cannot be settled before it returns. More is an endless loop."""

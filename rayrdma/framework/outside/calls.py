@@ -10,26 +10,26 @@ from zlib import crc32
 
 import ray
 
-from rayrdma.actors.replicated.outside.blocking import waits_of
-from rayrdma.actors.replicated.outside.context import running_machine, writing_machine
-from rayrdma.actors.replicated.outside.options import changed_options
-from rayrdma.actors.replicated.outside.references import DurableRef
-from rayrdma.actors.replicated.outside.task_variables import without_credentials
-from rayrdma.model.errors import UsageError
-from rayrdma.replication.serde.early_pickles import imitating_release
-from rayrdma.replication.serde.inputs import FailedInput, dump_result, pack_with_inputs
-from rayrdma.replication.serde.pickling import Reduced, dumps
-from rayrdma.replication.serde.references import UNMADE_CALL
-from rayrdma.replication.serde.result_digest import result_digest
-from rayrdma.replication.serde.values import PICKLE_PREFIXES
-from rayrdma.replication.state_machine.context import (
+from rayrdma.framework.core.serde.inputs import FailedInput, dump_result, pack_with_inputs
+from rayrdma.framework.core.serde.pickling import Reduced, dumps
+from rayrdma.framework.core.serde.references import UNMADE_CALL
+from rayrdma.framework.core.serde.result_digest import result_digest
+from rayrdma.framework.core.serde.values import PICKLE_PREFIXES
+from rayrdma.framework.core.state_machine.context import (
     check_outbox_capacity,
     current_context,
     next_message_name,
     predates_steps,
 )
-from rayrdma.replication.state_machine.outbox import MAX_DELIVERY_BYTES
-from rayrdma.replication.state_machine.outbox_records import OutsideCall, Receiver, Withdrawal
+from rayrdma.framework.core.state_machine.outbox import MAX_DELIVERY_BYTES
+from rayrdma.framework.core.state_machine.outbox_records import OutsideCall, Receiver, Withdrawal
+from rayrdma.framework.earlier.early_pickles import imitating_release
+from rayrdma.framework.outside.blocking import waits_of
+from rayrdma.framework.outside.context import running_machine, writing_machine
+from rayrdma.framework.outside.options import changed_options
+from rayrdma.framework.outside.references import DurableRef
+from rayrdma.framework.outside.task_variables import without_credentials
+from rayrdma.model.errors import UsageError
 
 MIN_SHARED_BYTES = 1 << 10
 """The size from which calls to Ray share the answer of a reference, instead of each containing a copy."""

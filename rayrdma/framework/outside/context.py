@@ -6,17 +6,17 @@ from collections.abc import Callable
 from contextvars import Context, ContextVar
 from typing import Any, TypeVar, cast
 
-from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.interface import READ_MOMENT
-from rayrdma.replication.serde.references import RECEIVER
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.context import (
+from rayrdma.framework.core.consensus.interface import READ_MOMENT
+from rayrdma.framework.core.serde.references import RECEIVER
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.context import (
     command_context,
     current_context,
     forbidden_call_error,
     in_replicated_method,
     may_call_outside,
 )
+from rayrdma.model.errors import UsageError
 
 T = TypeVar("T")
 IN_METHODS_THREAD = ContextVar("the thread was started by a replicated method", default=False)

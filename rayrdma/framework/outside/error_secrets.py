@@ -20,15 +20,15 @@ from urllib.parse import quote
 
 import ray
 
-from rayrdma.actors.ray_support.variables import SETTING_PREFIXES
-from rayrdma.actors.replicated.determinism.readings import READ_VARIABLES
-from rayrdma.actors.replicated.outside.context import outside_method
-from rayrdma.replication.serde.calls import MethodError
-from rayrdma.replication.serde.paths import attributes_of
-from rayrdma.replication.serde.plain_data import is_of_library
-from rayrdma.replication.serde.plain_errors import plain_error
-from rayrdma.replication.serde.tracebacks import error_text
-from rayrdma.replication.serde.values import dump, load_own
+from rayrdma.framework.core.serde.calls import MethodError
+from rayrdma.framework.core.serde.paths import attributes_of
+from rayrdma.framework.core.serde.plain_data import is_of_library
+from rayrdma.framework.core.serde.plain_errors import plain_error
+from rayrdma.framework.core.serde.tracebacks import error_text
+from rayrdma.framework.core.serde.values import dump, load_own
+from rayrdma.framework.determinism.readings import READ_VARIABLES
+from rayrdma.framework.outside.context import outside_method
+from rayrdma.system.ray_support.variables import SETTING_PREFIXES
 
 MASK = "***"
 MIN_SECRET_CHARS = 8

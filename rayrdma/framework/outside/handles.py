@@ -17,18 +17,18 @@ from ray.exceptions import ActorDiedError
 from ray.experimental.internal_kv import _internal_kv_get, _internal_kv_put
 from ray.util import list_named_actors
 
-from rayrdma.actors.ray_support.head_requests import ask_head
-from rayrdma.actors.ray_support.nodes import NAMESPACE, connection
-from rayrdma.actors.ray_support.ray_private import ActorFacts, actor_facts
-from rayrdma.actors.replicated.common.fork_hooks import forks
-from rayrdma.actors.replicated.outside.calls import add_call
-from rayrdma.actors.replicated.outside.context import is_loading_for_ray, outside_method, writing_machine
+from rayrdma.framework.common.fork_hooks import forks
+from rayrdma.framework.core.serde.pickling import dumps
+from rayrdma.framework.core.serde.references import RAY_REDUCERS
+from rayrdma.framework.core.state_machine.context import in_replicated_method
+from rayrdma.framework.core.state_machine.outbox_records import OutsideCall, Receiver
+from rayrdma.framework.outside.calls import add_call
+from rayrdma.framework.outside.context import is_loading_for_ray, outside_method, writing_machine
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.process_state import per_process
-from rayrdma.replication.serde.pickling import dumps
-from rayrdma.replication.serde.references import RAY_REDUCERS
-from rayrdma.replication.state_machine.context import in_replicated_method
-from rayrdma.replication.state_machine.outbox_records import OutsideCall, Receiver
+from rayrdma.system.ray_support.head_requests import ask_head
+from rayrdma.system.ray_support.nodes import NAMESPACE, connection
+from rayrdma.system.ray_support.ray_private import ActorFacts, actor_facts
 
 CLUSTER_KEY = "cluster id"
 

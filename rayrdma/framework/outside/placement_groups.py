@@ -9,12 +9,12 @@ from typing import Any
 import ray
 from ray.util.scheduling_strategies import PlacementGroupSchedulingStrategy
 
-from rayrdma.actors.ray_support.head_requests import ask_head
-from rayrdma.actors.ray_support.nodes import connection
-from rayrdma.actors.replicated.outside.calls import PUT_LATER
-from rayrdma.actors.replicated.outside.context import begin_effect, outside_method, writing_machine
+from rayrdma.framework.outside.calls import PUT_LATER
+from rayrdma.framework.outside.context import begin_effect, outside_method, writing_machine
 from rayrdma.model.errors import UsageError
 from rayrdma.process_state import per_process
+from rayrdma.system.ray_support.head_requests import ask_head
+from rayrdma.system.ray_support.nodes import connection
 
 _known_groups: set[tuple[object, str]] = per_process(set)
 """The groups that Ray has confirmed, as connection and id. If one is removed later, Ray itself fails its tasks."""

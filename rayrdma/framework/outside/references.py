@@ -13,19 +13,19 @@ from zlib import crc32
 
 import ray
 
-from rayrdma.actors.replicated.common.fork_hooks import forks
-from rayrdma.actors.replicated.outside import blocking
-from rayrdma.actors.replicated.outside.aliases import alias_of, forwarded
-from rayrdma.actors.replicated.outside.answers import NotReady, as_task_error, fetch_answer, put_answer, value_of
-from rayrdma.actors.replicated.outside.context import is_loading_for_ray, outside_method
-from rayrdma.actors.replicated.outside.shared_puts import put_once
+from rayrdma.framework.common.fork_hooks import forks
+from rayrdma.framework.core.coroutines.event_loop.loop import ReplicatedLoop
+from rayrdma.framework.core.serde.calls import error_in, unpack
+from rayrdma.framework.core.serde.references import INPUTS, PENDING, RAY_REDUCERS, SET_ASIDE, Reference
+from rayrdma.framework.core.state_machine.context import current_context, in_replicated_method
+from rayrdma.framework.core.state_machine.outbox_records import LostWaiter, names_step
+from rayrdma.framework.earlier.formats import FORMAT_WITH_STEPS
+from rayrdma.framework.outside import blocking
+from rayrdma.framework.outside.aliases import alias_of, forwarded
+from rayrdma.framework.outside.answers import NotReady, as_task_error, fetch_answer, put_answer, value_of
+from rayrdma.framework.outside.context import is_loading_for_ray, outside_method
+from rayrdma.framework.outside.shared_puts import put_once
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.formats import FORMAT_WITH_STEPS
-from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.serde.calls import error_in, unpack
-from rayrdma.replication.serde.references import INPUTS, PENDING, RAY_REDUCERS, SET_ASIDE, Reference
-from rayrdma.replication.state_machine.context import current_context, in_replicated_method
-from rayrdma.replication.state_machine.outbox_records import LostWaiter, names_step
 
 ID_BYTES = 28
 """The size of Ray's ids of objects."""

@@ -10,10 +10,10 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, NamedTuple
 
-from rayrdma.actors.replicated.outside.context import outside_method
-from rayrdma.actors.replicated.outside.options import changed_options, environment_option, with_typed_environment
+from rayrdma.framework.core.state_machine.execution import CallContext
+from rayrdma.framework.outside.context import outside_method
+from rayrdma.framework.outside.options import changed_options, environment_option, with_typed_environment
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.state_machine.execution import CallContext
 
 
 class BlockedActor(NamedTuple):

@@ -10,16 +10,16 @@ from weakref import WeakValueDictionary
 import ray
 from ray.exceptions import ActorUnavailableError, TaskUnschedulableError, WorkerCrashedError
 
-from rayrdma.actors.ray_support.head_requests import ask_head
-from rayrdma.actors.replicated.outside.actors import KILL
-from rayrdma.actors.replicated.outside.answers import failure
-from rayrdma.actors.replicated.outside.handles import real_handle
-from rayrdma.actors.replicated.outside.options import Variables, environment_option
-from rayrdma.actors.replicated.outside.placement_groups import check_group_exists
+from rayrdma.framework.core.serde.inputs import load_for_ray
+from rayrdma.framework.core.serde.values import dump, load, load_received
+from rayrdma.framework.core.state_machine.outbox_records import OutsideCall
+from rayrdma.framework.outside.actors import KILL
+from rayrdma.framework.outside.answers import failure
+from rayrdma.framework.outside.handles import real_handle
+from rayrdma.framework.outside.options import Variables, environment_option
+from rayrdma.framework.outside.placement_groups import check_group_exists
 from rayrdma.process_state import per_process
-from rayrdma.replication.serde.inputs import load_for_ray
-from rayrdma.replication.serde.values import dump, load, load_received
-from rayrdma.replication.state_machine.outbox_records import OutsideCall
+from rayrdma.system.ray_support.head_requests import ask_head
 
 NO_RESULT = dump(None, "the result")
 

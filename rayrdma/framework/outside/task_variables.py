@@ -17,13 +17,13 @@ import ray
 from ray.actor import ActorClass
 from ray.remote_function import RemoteFunction
 
-from rayrdma.actors.replicated.outside.context import outside_method
-from rayrdma.actors.replicated.outside.error_secrets import declared_variables, private_values, secrets_in
+from rayrdma.framework.core.serde.definitions import shipped_parts
+from rayrdma.framework.core.serde.enum_members import replays_a_release
+from rayrdma.framework.core.serde.pickling import Reduced
+from rayrdma.framework.core.serde.references import TASK_CHECKS
+from rayrdma.framework.outside.context import outside_method
+from rayrdma.framework.outside.error_secrets import declared_variables, private_values, secrets_in
 from rayrdma.model.errors import EnvironmentProblem, UsageError
-from rayrdma.replication.serde.definitions import shipped_parts
-from rayrdma.replication.serde.enum_members import replays_a_release
-from rayrdma.replication.serde.pickling import Reduced
-from rayrdma.replication.serde.references import TASK_CHECKS
 
 
 def _variables_in(options: Mapping[str, Any]) -> Mapping[str, str]:

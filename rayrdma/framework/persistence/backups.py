@@ -18,13 +18,15 @@ from pathlib import Path
 
 import msgspec
 
-from rayrdma.actors.replicated.persistence.interrupted_moves import (
+from rayrdma.framework.core.lifecycle.replay import read_stored_batch
+from rayrdma.framework.earlier.formats import LaterFormat
+from rayrdma.framework.persistence.interrupted_moves import (
     list_current_members,
     read_current_members,
     was_stopped,
 )
-from rayrdma.actors.replicated.persistence.pool_listing import list_members
-from rayrdma.actors.replicated.persistence.pool_replay import (
+from rayrdma.framework.persistence.pool_listing import list_members
+from rayrdma.framework.persistence.pool_replay import (
     POOL_NAME_PATTERN,
     POOL_NAME_PREFIX,
     as_stand_alone,
@@ -37,7 +39,7 @@ from rayrdma.actors.replicated.persistence.pool_replay import (
     replay_in_subprocess,
     stored_pools,
 )
-from rayrdma.actors.replicated.persistence.records import (
+from rayrdma.framework.persistence.records import (
     Description,
     Snapshot,
     check_no_live_owner,
@@ -47,20 +49,18 @@ from rayrdma.actors.replicated.persistence.records import (
     read_snapshot,
     warn_of_damage,
 )
-from rayrdma.actors.replicated.spec.settings import POOL_KIND
+from rayrdma.framework.spec.settings import POOL_KIND
+from rayrdma.framework.storage.epochs import claim_epoch, withdraw_claim
+from rayrdma.framework.storage.files import Folder, StorageProblem, open_storage_files, run_storage_steps
+from rayrdma.framework.storage.journal import Claim, JournalIncomplete, SignOfLife, StoredState
+from rayrdma.framework.storage.journal_reader import read_state_at
+from rayrdma.framework.storage.journal_writer import write_snapshot
+from rayrdma.framework.storage.operations import Get, Put
+from rayrdma.framework.storage.paths import actor_path_of, display_path, list_actor_paths
 from rayrdma.model.errors import EnvironmentProblem, NotWritten, UsageError
 from rayrdma.model.regions import ENCODE, Record
-from rayrdma.replication.blobs.blob import blob_in_heap
-from rayrdma.replication.blobs.records import encode_record, record_decoder
-from rayrdma.replication.consensus.formats import LaterFormat
-from rayrdma.replication.lifecycle.replay import read_stored_batch
-from rayrdma.storage.epochs import claim_epoch, withdraw_claim
-from rayrdma.storage.files import Folder, StorageProblem, open_storage_files, run_storage_steps
-from rayrdma.storage.journal import Claim, JournalIncomplete, SignOfLife, StoredState
-from rayrdma.storage.journal_reader import read_state_at
-from rayrdma.storage.journal_writer import write_snapshot
-from rayrdma.storage.operations import Get, Put
-from rayrdma.storage.paths import actor_path_of, display_path, list_actor_paths
+from rayrdma.transports.blobs.blob import blob_in_heap
+from rayrdma.transports.blobs.records import encode_record, record_decoder
 
 MAX_PARALLEL_CHECKS = 4
 

@@ -10,16 +10,16 @@ import ast
 import shlex
 from collections.abc import Iterator
 
-from rayrdma.actors.replicated.code.bundle import ClassCode, read_code
-from rayrdma.actors.replicated.code.importer import BundleImporter, make_pool_class_loader
-from rayrdma.actors.replicated.persistence.records import Snapshot, read_last_description, read_snapshot
-from rayrdma.actors.replicated.spec.actor_spec import Storage
-from rayrdma.actors.replicated.spec.own_variables import recognize_variables
-from rayrdma.actors.replicated.spec.settings import POOL_KIND
+from rayrdma.framework.code.bundle import ClassCode, read_code
+from rayrdma.framework.code.importer import BundleImporter, make_pool_class_loader
+from rayrdma.framework.core.lifecycle.replay import read_stored_batch
+from rayrdma.framework.core.pools.pool_machine import Pool
+from rayrdma.framework.persistence.records import Snapshot, read_last_description, read_snapshot
+from rayrdma.framework.spec.actor_spec import Storage
+from rayrdma.framework.spec.own_variables import recognize_variables
+from rayrdma.framework.spec.settings import POOL_KIND
+from rayrdma.framework.storage.journal import StoredState
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.lifecycle.replay import read_stored_batch
-from rayrdma.replication.pools.pool_machine import Pool
-from rayrdma.storage.journal import StoredState
 
 _Function = ast.FunctionDef | ast.AsyncFunctionDef
 

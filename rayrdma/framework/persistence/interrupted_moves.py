@@ -2,7 +2,7 @@
 
 A move writes to two journals: it freezes the member's record in the pool's, starts the actor's own, and then deletes
 the record. If the cluster ends in between, the actor can be restored, and stopped, without its pool. Its stop marker
-then shows that the frozen record is obsolete (rule K11 in `rayrdma.storage.journal`).
+then shows that the frozen record is obsolete (rule K11 in `rayrdma.framework.storage.journal`).
 
 The marker stays until another actor takes the name. By then the record is gone, because taking a name restores any
 pool that has it. This module needs no Ray.
@@ -18,18 +18,18 @@ from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
-from rayrdma.actors.replicated.code.importer import BundleImporter, make_pool_class_loader
-from rayrdma.actors.replicated.persistence.pool_listing import list_members
-from rayrdma.actors.replicated.persistence.pool_replay import call_on_stored_pool, read_stored_state
-from rayrdma.actors.replicated.persistence.records import check_no_live_owner, read_description, read_snapshot
+from rayrdma.framework.code.importer import BundleImporter, make_pool_class_loader
+from rayrdma.framework.core.pools.member_record import MemberRecord
+from rayrdma.framework.core.pools.pool_machine import Pool
+from rayrdma.framework.persistence.pool_listing import list_members
+from rayrdma.framework.persistence.pool_replay import call_on_stored_pool, read_stored_state
+from rayrdma.framework.persistence.records import check_no_live_owner, read_description, read_snapshot
+from rayrdma.framework.storage.epochs import claim_epoch, end_journal, has_leftovers, reset_journal, withdraw_claim
+from rayrdma.framework.storage.files import open_storage_files, run_storage_steps
+from rayrdma.framework.storage.journal import JournalIncomplete, StoredState
+from rayrdma.framework.storage.journal_reader import read_stopped_actor_id
+from rayrdma.framework.storage.paths import display_path, existing_sibling_paths, sibling_actor_path
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.pools.member_record import MemberRecord
-from rayrdma.replication.pools.pool_machine import Pool
-from rayrdma.storage.epochs import claim_epoch, end_journal, has_leftovers, reset_journal, withdraw_claim
-from rayrdma.storage.files import open_storage_files, run_storage_steps
-from rayrdma.storage.journal import JournalIncomplete, StoredState
-from rayrdma.storage.journal_reader import read_stopped_actor_id
-from rayrdma.storage.paths import display_path, existing_sibling_paths, sibling_actor_path
 
 T = TypeVar("T")
 

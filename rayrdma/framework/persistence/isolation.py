@@ -17,8 +17,8 @@ from contextlib import suppress
 from contextvars import ContextVar
 from typing import TypeVar
 
-from rayrdma.actors.replicated.common.subprocess_call import is_child
-from rayrdma.linux_constants import O_PATH
+from rayrdma.framework.common.subprocess_call import is_child
+from rayrdma.system.linux_constants import O_PATH
 
 T = TypeVar("T")
 _SYSTEM_CALLS = {"x86_64": (41, 317), "aarch64": (198, 277)}

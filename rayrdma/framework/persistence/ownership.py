@@ -14,11 +14,15 @@ from dataclasses import replace
 
 import msgspec
 
-from rayrdma.actors.replicated.code.data_files import first_outdated, first_unreachable
-from rayrdma.actors.replicated.persistence.changed_variables import check_same_variables
-from rayrdma.actors.replicated.persistence.interrupted_moves import reconcile_members, was_stopped
-from rayrdma.actors.replicated.persistence.pool_replay import POOL_NAME_PREFIX, replay_in_subprocess
-from rayrdma.actors.replicated.persistence.records import (
+from rayrdma.framework.code.data_files import first_outdated, first_unreachable
+from rayrdma.framework.core.consensus.interface import HUGE_SNAPSHOT_BYTES, CodeUnavailable
+from rayrdma.framework.core.consensus.sessions import extract_machine_snapshot
+from rayrdma.framework.core.serde.values import load
+from rayrdma.framework.core.state_machine.snapshot_format import split_snapshot
+from rayrdma.framework.persistence.changed_variables import check_same_variables
+from rayrdma.framework.persistence.interrupted_moves import reconcile_members, was_stopped
+from rayrdma.framework.persistence.pool_replay import POOL_NAME_PREFIX, replay_in_subprocess
+from rayrdma.framework.persistence.records import (
     OWNER_HEARTBEAT_TIMEOUT_S,
     Description,
     Snapshot,
@@ -29,31 +33,27 @@ from rayrdma.actors.replicated.persistence.records import (
     read_snapshot,
     warn_of_damage,
 )
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, Storage
-from rayrdma.actors.replicated.spec.job_environment import RESTORE_REMEDY, JobEnvironment
-from rayrdma.actors.replicated.spec.own_variables import hash_variables
-from rayrdma.model.errors import EnvironmentProblem, UsageError
-from rayrdma.model.regions import ENCODE
-from rayrdma.replication.blobs.blob import blob_in_heap
-from rayrdma.replication.blobs.records import encode_record
-from rayrdma.replication.consensus.interface import HUGE_SNAPSHOT_BYTES, CodeUnavailable
-from rayrdma.replication.consensus.sessions import extract_machine_snapshot
-from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.snapshot_format import split_snapshot
-from rayrdma.steady_clock import monotonic
-from rayrdma.storage.epochs import (
+from rayrdma.framework.spec.actor_spec import ActorSpec, Storage
+from rayrdma.framework.spec.job_environment import RESTORE_REMEDY, JobEnvironment
+from rayrdma.framework.spec.own_variables import hash_variables
+from rayrdma.framework.storage.epochs import (
     claim_epoch,
     delete_epochs_before,
     end_journal,
     hold_history,
     withdraw_claim,
 )
-from rayrdma.storage.files import StorageProblem, open_storage_files, run_storage_steps
-from rayrdma.storage.journal import Claim, JournalIncomplete, StoredState
-from rayrdma.storage.journal_reader import read_first_snapshot
-from rayrdma.storage.journal_writer import JournalWriter, write_snapshot
-from rayrdma.storage.mounts import check_mount
-from rayrdma.storage.operations import Epochs, List
+from rayrdma.framework.storage.files import StorageProblem, open_storage_files, run_storage_steps
+from rayrdma.framework.storage.journal import Claim, JournalIncomplete, StoredState
+from rayrdma.framework.storage.journal_reader import read_first_snapshot
+from rayrdma.framework.storage.journal_writer import JournalWriter, write_snapshot
+from rayrdma.framework.storage.mounts import check_mount
+from rayrdma.framework.storage.operations import Epochs, List
+from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.model.regions import ENCODE
+from rayrdma.system.steady_clock import monotonic
+from rayrdma.transports.blobs.blob import blob_in_heap
+from rayrdma.transports.blobs.records import encode_record
 
 RETAINED_EPOCHS = 1
 """The number of earlier epochs that stay in storage after a restore, besides those within the retention time."""

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from typing import Any, NoReturn
 
-from rayrdma.actors.replicated.persistence.records import read_snapshot
-from rayrdma.actors.replicated.spec.limits import POOL_SHAPE
-from rayrdma.replication.consensus.entries import MemorySet
-from rayrdma.replication.consensus.interface import REFUSE, TRANSACTION, CodeUnavailable, Moment
-from rayrdma.replication.consensus.sessions import Sessions
-from rayrdma.replication.lifecycle.replay import read_stored_batch
-from rayrdma.replication.pools.member_record import MemberRecord, PooledClass
-from rayrdma.replication.pools.pool_machine import EMPTY_POOL_SNAPSHOT, Pool
-from rayrdma.replication.serde.values import dump
-from rayrdma.storage.journal import StoredState
+from rayrdma.framework.core.consensus.entries import MemorySet
+from rayrdma.framework.core.consensus.interface import REFUSE, TRANSACTION, CodeUnavailable, Moment
+from rayrdma.framework.core.consensus.sessions import Sessions
+from rayrdma.framework.core.lifecycle.replay import read_stored_batch
+from rayrdma.framework.core.pools.member_record import MemberRecord, PooledClass
+from rayrdma.framework.core.pools.pool_machine import EMPTY_POOL_SNAPSHOT, Pool
+from rayrdma.framework.core.serde.values import dump
+from rayrdma.framework.persistence.records import read_snapshot
+from rayrdma.framework.spec.limits import POOL_SHAPE
+from rayrdma.framework.storage.journal import StoredState
 
 
 class _ListedPool(Pool):

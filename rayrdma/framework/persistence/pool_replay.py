@@ -17,18 +17,28 @@ from typing import TypeVar
 
 import msgspec
 
-from rayrdma.actors.replicated.code.bundle import NO_CODE, read_code
-from rayrdma.actors.replicated.code.cross_version import (
+from rayrdma.framework.code.bundle import NO_CODE, read_code
+from rayrdma.framework.code.cross_version import (
     check_no_foreign_calls,
     check_no_foreign_code,
     dumps,
     forbid_pickled_code,
 )
-from rayrdma.actors.replicated.code.importer import BundleImporter, make_pool_class_loader
-from rayrdma.actors.replicated.common.subprocess_call import StepAborted, begin_step, call_in_subprocess
-from rayrdma.actors.replicated.persistence.isolation import as_check, isolate_if_checking
-from rayrdma.actors.replicated.persistence.pool_listing import list_members
-from rayrdma.actors.replicated.persistence.records import (
+from rayrdma.framework.code.importer import BundleImporter, make_pool_class_loader
+from rayrdma.framework.common.subprocess_call import StepAborted, begin_step, call_in_subprocess
+from rayrdma.framework.core.consensus.interface import CodeUnavailable
+from rayrdma.framework.core.consensus.outages import downtime_ns
+from rayrdma.framework.core.inspection.display import printable
+from rayrdma.framework.core.lifecycle.replay import Replay
+from rayrdma.framework.core.pools.member_record import MemberRecord, PooledClass
+from rayrdma.framework.core.pools.pool_machine import EMPTY_POOL_SNAPSHOT, Pool
+from rayrdma.framework.core.serde.refusals import tolerating_resources
+from rayrdma.framework.core.state_machine.outcomes import ReplayDiffers, replay_remedy
+from rayrdma.framework.core.state_machine.snapshot_format import join_snapshot
+from rayrdma.framework.earlier.formats import LaterFormat
+from rayrdma.framework.persistence.isolation import as_check, isolate_if_checking
+from rayrdma.framework.persistence.pool_listing import list_members
+from rayrdma.framework.persistence.records import (
     PYTHON_VERSION,
     Description,
     Snapshot,
@@ -36,7 +46,7 @@ from rayrdma.actors.replicated.persistence.records import (
     read_last_heartbeat,
     read_snapshot,
 )
-from rayrdma.actors.replicated.persistence.replay import (
+from rayrdma.framework.persistence.replay import (
     LOADING_STEP,
     PICKLING_STEP,
     STEP_TIMEOUT_S,
@@ -46,28 +56,18 @@ from rayrdma.actors.replicated.persistence.replay import (
     start_replay,
     warn_unverified,
 )
-from rayrdma.actors.replicated.persistence.second_replay import call_confirmed
-from rayrdma.actors.replicated.spec.limits import NO_LIMIT, POOL_SHAPE, shape_for
-from rayrdma.actors.replicated.spec.settings import POOL_KIND, Settings, is_primitive_kind
+from rayrdma.framework.persistence.second_replay import call_confirmed
+from rayrdma.framework.spec.limits import NO_LIMIT, POOL_SHAPE, shape_for
+from rayrdma.framework.spec.settings import POOL_KIND, Settings, is_primitive_kind
+from rayrdma.framework.storage.files import open_storage_files, run_storage_steps
+from rayrdma.framework.storage.journal import SignOfLife, StoredState
+from rayrdma.framework.storage.journal_reader import read_latest_state
+from rayrdma.framework.storage.operations import Epochs
+from rayrdma.framework.storage.paths import actor_path_of, display_path
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.process_state import per_process
-from rayrdma.replication.consensus.formats import LaterFormat
-from rayrdma.replication.consensus.interface import CodeUnavailable
-from rayrdma.replication.consensus.outages import downtime_ns
-from rayrdma.replication.inspection.display import printable
-from rayrdma.replication.lifecycle.replay import Replay
-from rayrdma.replication.pools.member_record import MemberRecord, PooledClass
-from rayrdma.replication.pools.pool_machine import EMPTY_POOL_SNAPSHOT, Pool
-from rayrdma.replication.serde.refusals import tolerating_resources
-from rayrdma.replication.state_machine.outcomes import ReplayDiffers, replay_remedy
-from rayrdma.replication.state_machine.snapshot_format import join_snapshot
-from rayrdma.steady_clock import monotonic
-from rayrdma.storage.files import open_storage_files, run_storage_steps
-from rayrdma.storage.journal import SignOfLife, StoredState
-from rayrdma.storage.journal_reader import read_latest_state
-from rayrdma.storage.operations import Epochs
-from rayrdma.storage.paths import actor_path_of, display_path
+from rayrdma.system.steady_clock import monotonic
 from rayrdma.version import FORMAT
 
 T = TypeVar("T")

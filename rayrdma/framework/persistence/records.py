@@ -17,25 +17,25 @@ from contextlib import suppress
 
 import msgspec
 
-from rayrdma.actors.process.omega import is_process_dead, pid_namespace
-from rayrdma.actors.replicated.code.bundle import ClassCode
-from rayrdma.actors.replicated.spec.actor_spec import OwnedElsewhere
-from rayrdma.actors.replicated.spec.job_environment import JobEnvironment
-from rayrdma.actors.replicated.spec.settings import Settings
+from rayrdma.framework.code.bundle import ClassCode
+from rayrdma.framework.core.serde.enum_members import FORMAT_WITH_NAMES
+from rayrdma.framework.core.serde.refusals import stop_tolerating
+from rayrdma.framework.earlier.early_pickles import EARLY_PICKLES, imitate
+from rayrdma.framework.earlier.formats import FORMAT_WITH_STEPS, UNNUMBERED, check_format, snapshot_format
+from rayrdma.framework.spec.actor_spec import OwnedElsewhere
+from rayrdma.framework.spec.job_environment import JobEnvironment
+from rayrdma.framework.spec.settings import Settings
+from rayrdma.framework.storage.files import StorageFiles, open_storage_files, run_storage_steps
+from rayrdma.framework.storage.journal import NO_CLAIM, SignOfLife, StoredState
+from rayrdma.framework.storage.journal_reader import read_claim, read_heartbeat, read_latest_claim
+from rayrdma.framework.storage.journal_writer import JournalWriter
+from rayrdma.framework.storage.operations import Epochs, Steps
+from rayrdma.framework.storage.paths import display_path, similar_actor_paths
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import Record
-from rayrdma.replication.blobs.records import record_decoder
-from rayrdma.replication.consensus.formats import FORMAT_WITH_STEPS, UNNUMBERED, check_format, snapshot_format
-from rayrdma.replication.serde.early_pickles import EARLY_PICKLES, imitate
-from rayrdma.replication.serde.enum_members import FORMAT_WITH_NAMES
-from rayrdma.replication.serde.refusals import stop_tolerating
-from rayrdma.steady_clock import monotonic
-from rayrdma.storage.files import StorageFiles, open_storage_files, run_storage_steps
-from rayrdma.storage.journal import NO_CLAIM, SignOfLife, StoredState
-from rayrdma.storage.journal_reader import read_claim, read_heartbeat, read_latest_claim
-from rayrdma.storage.journal_writer import JournalWriter
-from rayrdma.storage.operations import Epochs, Steps
-from rayrdma.storage.paths import display_path, similar_actor_paths
+from rayrdma.system.process.omega import is_process_dead, pid_namespace
+from rayrdma.system.steady_clock import monotonic
+from rayrdma.transports.blobs.records import record_decoder
 from rayrdma.version import FORMAT
 
 OWNER_HEARTBEAT_TIMEOUT_S = 3.0

@@ -17,56 +17,56 @@ from functools import partial
 import cloudpickle
 import msgspec
 
-from rayrdma.actors.replicated.code.bundle import read_code
-from rayrdma.actors.replicated.code.cross_version import (
+from rayrdma.framework.code.bundle import read_code
+from rayrdma.framework.code.cross_version import (
     FOREIGN_CODE_MESSAGE,
     check_no_foreign_calls,
     check_no_foreign_code,
     dumps,
     forbid_pickled_code,
 )
-from rayrdma.actors.replicated.code.importer import BundleImporter, make_class_loader
-from rayrdma.actors.replicated.common.subprocess_call import begin_step
-from rayrdma.actors.replicated.persistence.isolation import isolate_if_checking
-from rayrdma.actors.replicated.persistence.records import PYTHON_RELEASE, PYTHON_VERSION, Snapshot, read_snapshot
-from rayrdma.actors.replicated.persistence.second_replay import confirm
-from rayrdma.actors.replicated.spec.settings import is_primitive_kind
-from rayrdma.model.errors import UsageError
-from rayrdma.replication.blobs.blob import blob_in_heap
-from rayrdma.replication.blobs.pickles import join_pickle
-from rayrdma.replication.consensus.entries import LogShape, MemorySet
-from rayrdma.replication.consensus.formats import KEY_SUFFIX
-from rayrdma.replication.consensus.interface import NO_STATE, TICK, Moment
-from rayrdma.replication.coroutines.call_table import SENDER
-from rayrdma.replication.coroutines.dropping import DroppingMachine
-from rayrdma.replication.coroutines.protocol import Tick
-from rayrdma.replication.coroutines.restoring import FramesRefused, RestoringMachine
-from rayrdma.replication.coroutines.scheduler import call_record
-from rayrdma.replication.executor.auditor import Host
-from rayrdma.replication.executor.factory import create_sessions
-from rayrdma.replication.lifecycle.replay import Replay, read_stored_batch
-from rayrdma.replication.pools.pool_machine import Pool
-from rayrdma.replication.serde.calls import MISSING_CODE_ERRORS
-from rayrdma.replication.serde.decimal_settings import ActorDecimals
-from rayrdma.replication.serde.early_pickles import EARLY_PICKLES, imitate
-from rayrdma.replication.serde.finalizers import disarm
-from rayrdma.replication.serde.refusals import tolerating_resources
-from rayrdma.replication.serde.script_classes import explain_unloadable
-from rayrdma.replication.serde.state import state_pieces
-from rayrdma.replication.serde.values import (
+from rayrdma.framework.code.importer import BundleImporter, make_class_loader
+from rayrdma.framework.common.subprocess_call import begin_step
+from rayrdma.framework.core.consensus.entries import LogShape, MemorySet
+from rayrdma.framework.core.consensus.interface import NO_STATE, TICK, Moment
+from rayrdma.framework.core.coroutines.call_table import SENDER
+from rayrdma.framework.core.coroutines.dropping import DroppingMachine
+from rayrdma.framework.core.coroutines.protocol import Tick
+from rayrdma.framework.core.coroutines.restoring import FramesRefused, RestoringMachine
+from rayrdma.framework.core.coroutines.scheduler import call_record
+from rayrdma.framework.core.executor.auditor import Host
+from rayrdma.framework.core.executor.factory import create_sessions
+from rayrdma.framework.core.lifecycle.replay import Replay, read_stored_batch
+from rayrdma.framework.core.pools.pool_machine import Pool
+from rayrdma.framework.core.serde.calls import MISSING_CODE_ERRORS
+from rayrdma.framework.core.serde.decimal_settings import ActorDecimals
+from rayrdma.framework.core.serde.finalizers import disarm
+from rayrdma.framework.core.serde.refusals import tolerating_resources
+from rayrdma.framework.core.serde.script_classes import explain_unloadable
+from rayrdma.framework.core.serde.state import state_pieces
+from rayrdma.framework.core.serde.values import (
     check_copyable,
     check_loads,
     find_copy_problem,
     load_snapshot,
     refusing_losses,
 )
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.atomic import AtomicMachine
-from rayrdma.replication.state_machine.identity import identity_of
-from rayrdma.replication.state_machine.outbox import Outbox
-from rayrdma.replication.state_machine.outcomes import replay_remedy
-from rayrdma.replication.state_machine.snapshot_format import join_snapshot, split_snapshot
-from rayrdma.storage.journal import StoredState
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.atomic import AtomicMachine
+from rayrdma.framework.core.state_machine.identity import identity_of
+from rayrdma.framework.core.state_machine.outbox import Outbox
+from rayrdma.framework.core.state_machine.outcomes import replay_remedy
+from rayrdma.framework.core.state_machine.snapshot_format import join_snapshot, split_snapshot
+from rayrdma.framework.earlier.early_pickles import EARLY_PICKLES, imitate
+from rayrdma.framework.earlier.formats import KEY_SUFFIX
+from rayrdma.framework.persistence.isolation import isolate_if_checking
+from rayrdma.framework.persistence.records import PYTHON_RELEASE, PYTHON_VERSION, Snapshot, read_snapshot
+from rayrdma.framework.persistence.second_replay import confirm
+from rayrdma.framework.spec.settings import is_primitive_kind
+from rayrdma.framework.storage.journal import StoredState
+from rayrdma.model.errors import UsageError
+from rayrdma.transports.blobs.blob import blob_in_heap
+from rayrdma.transports.blobs.pickles import join_pickle
 from rayrdma.version import FORMAT
 
 LOADING_STEP, PICKLING_STEP = "loading its state", "pickling its state"

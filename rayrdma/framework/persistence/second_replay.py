@@ -7,7 +7,7 @@ from contextvars import ContextVar
 from functools import partial
 from typing import Any, TypeVar
 
-from rayrdma.replication.lifecycle.replay import Replay
+from rayrdma.framework.core.lifecycle.replay import Replay
 
 T = TypeVar("T")
 _check: ContextVar[Callable[[Replay], None] | None] = ContextVar("what to do with a finished replay", default=None)

@@ -10,15 +10,15 @@ import msgspec
 import ray
 from ray.experimental.internal_kv import _internal_kv_get, _internal_kv_put
 
-from rayrdma.actors.ray_support.nodes import NAMESPACE, connection, this_job
-from rayrdma.actors.ray_support.variables import worker_variables
-from rayrdma.actors.replicated.node.shared_credentials import share_credentials
-from rayrdma.actors.replicated.spec.actor_spec import Storage
-from rayrdma.actors.replicated.spec.settings import Settings
+from rayrdma.framework.node.shared_credentials import share_credentials
+from rayrdma.framework.spec.actor_spec import Storage
+from rayrdma.framework.spec.settings import Settings
+from rayrdma.framework.storage.paths import actor_path_of, is_bucket, normalize_storage_path, storage_path_of
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.process_state import per_process
-from rayrdma.storage.paths import actor_path_of, is_bucket, normalize_storage_path, storage_path_of
+from rayrdma.system.ray_support.nodes import NAMESPACE, connection, this_job
+from rayrdma.system.ray_support.variables import worker_variables
 
 STORAGE_PATH_VARIABLE = "RAYRDMA_STORAGE_PATH"
 NOT_STORED_WARNING_KEY = "an object is not stored"

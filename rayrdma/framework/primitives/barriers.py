@@ -15,16 +15,16 @@ from typing import Unpack
 
 import ray
 
-from rayrdma.actors.replicated.api.decorator import read
-from rayrdma.actors.replicated.common.fork_hooks import forks
-from rayrdma.actors.replicated.primitives.base import Options, Primitive, deadline_after, until_true
-from rayrdma.actors.replicated.primitives.claims import Claim, Cleanup
-from rayrdma.actors.replicated.primitives.lease_renewer import LeaseRenewer, Renewal
-from rayrdma.actors.replicated.primitives.steps import Step, Steps, run, run_async
+from rayrdma.framework.api.decorator import read
+from rayrdma.framework.common.fork_hooks import forks
+from rayrdma.framework.core.state_machine.context import forbid_in_method, lease_seconds_left, now
+from rayrdma.framework.primitives.base import Options, Primitive, deadline_after, until_true
+from rayrdma.framework.primitives.claims import Claim, Cleanup
+from rayrdma.framework.primitives.lease_renewer import LeaseRenewer, Renewal
+from rayrdma.framework.primitives.steps import Step, Steps, run, run_async
 from rayrdma.model.errors import require_integer
 from rayrdma.process_state import per_process_cache
-from rayrdma.replication.state_machine.context import forbid_in_method, lease_seconds_left, now
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.steady_clock import monotonic
 
 PARTY_LEASE_S = 3.0
 """How long a waiting party still counts after its last heartbeat, in seconds. After that it is presumed dead."""

@@ -5,7 +5,7 @@ process, and lives until it is stopped.
 
 A blocking call, such as `jobs.get()`, works as follows:
 1. A command takes an item if there is one.
-2. Otherwise the leader holds the next command until there is an item: see `rayrdma.replication.consensus.waits`.
+2. Otherwise the leader holds the next command until there is an item: see `rayrdma.framework.core.consensus.waits`.
 3. The leader executes one held command per item, in order of arrival, and skips callers that have died or given up.
 4. If a caller fails before it receives its item, the item is put back: see `claims`.
 
@@ -27,28 +27,28 @@ from pathlib import Path
 from threading import TIMEOUT_MAX
 from typing import Any, ClassVar, TypedDict, Unpack
 
-from rayrdma.actors.replicated.api.call_targets import ActorWrapper
-from rayrdma.actors.replicated.api.decorator import replicated
-from rayrdma.actors.replicated.api.handle import Handle
-from rayrdma.actors.replicated.api.options import STANDALONE_OPTIONS, pool_conflict_error
-from rayrdma.actors.replicated.caller.lost_actors import ACTOR_GONE_ERRORS, is_final
-from rayrdma.actors.replicated.directory.create import DEFAULT_POOL
-from rayrdma.actors.replicated.node.transport import Transport
-from rayrdma.actors.replicated.primitives.lease_renewer import (
+from rayrdma.framework.api.call_targets import ActorWrapper
+from rayrdma.framework.api.decorator import replicated
+from rayrdma.framework.api.handle import Handle
+from rayrdma.framework.api.options import STANDALONE_OPTIONS, pool_conflict_error
+from rayrdma.framework.caller.lost_actors import ACTOR_GONE_ERRORS, is_final
+from rayrdma.framework.core.consensus.waits import WaitCall, digest_of
+from rayrdma.framework.core.serde.calls import pack
+from rayrdma.framework.core.serde.values import dump
+from rayrdma.framework.core.state_machine.context import in_replicated_method
+from rayrdma.framework.directory.create import DEFAULT_POOL
+from rayrdma.framework.earlier.names import pool_of_stored_code
+from rayrdma.framework.node.transport import Transport
+from rayrdma.framework.primitives.lease_renewer import (
     RENEWALS_PER_LEASE,
     LeaseRenewer,
     Renewal,
     shared_lease_renewer,
 )
-from rayrdma.actors.replicated.primitives.steps import Step
-from rayrdma.legacy import pool_of_stored_code
+from rayrdma.framework.primitives.steps import Step
+from rayrdma.framework.storage.journal import Moved
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.waits import WaitCall, digest_of
-from rayrdma.replication.serde.calls import pack
-from rayrdma.replication.serde.values import dump
-from rayrdma.replication.state_machine.context import in_replicated_method
-from rayrdma.steady_clock import monotonic
-from rayrdma.storage.journal import Moved
+from rayrdma.system.steady_clock import monotonic
 
 REPR_TIMEOUT_S = 1.0
 """How long `repr` waits for a primitive's state, in seconds."""

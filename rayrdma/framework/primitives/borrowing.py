@@ -7,10 +7,10 @@ import uuid
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any, TypeVar
 
-from rayrdma.actors.replicated.common.background_failures import describe
-from rayrdma.actors.replicated.primitives.base import Primitive
-from rayrdma.actors.replicated.primitives.claims import Claim, Cleanup
-from rayrdma.actors.replicated.primitives.steps import Steps, run, run_async
+from rayrdma.framework.common.background_failures import describe
+from rayrdma.framework.primitives.base import Primitive
+from rayrdma.framework.primitives.claims import Claim, Cleanup
+from rayrdma.framework.primitives.steps import Steps, run, run_async
 
 F = TypeVar("F", bound=Callable[..., Any])
 

@@ -28,26 +28,26 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from rayrdma.actors.replicated.api.handle import Handle
-from rayrdma.actors.replicated.caller.call_router import CallRouter
-from rayrdma.actors.replicated.caller.lost_actors import ACTOR_GONE_ERRORS
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
-from rayrdma.actors.replicated.caller.sessions.blocking import result
-from rayrdma.actors.replicated.caller.sessions.object_arguments import fetch_arguments, fetch_arguments_async
-from rayrdma.actors.replicated.caller.sessions.session_pool import SessionPool
-from rayrdma.actors.replicated.common import background_failures
-from rayrdma.actors.replicated.common.threads import exit_as_error, prepare_for_shutdown
-from rayrdma.actors.replicated.primitives.steps import Step
+from rayrdma.framework.api.handle import Handle
+from rayrdma.framework.caller.call_router import CallRouter
+from rayrdma.framework.caller.lost_actors import ACTOR_GONE_ERRORS
+from rayrdma.framework.caller.refs.actor_ref import ActorRef
+from rayrdma.framework.caller.sessions.blocking import result
+from rayrdma.framework.caller.sessions.object_arguments import fetch_arguments, fetch_arguments_async
+from rayrdma.framework.caller.sessions.session_pool import SessionPool
+from rayrdma.framework.common import background_failures
+from rayrdma.framework.common.threads import exit_as_error, prepare_for_shutdown
+from rayrdma.framework.core.client.session import noop_for
+from rayrdma.framework.core.consensus.entries import Command
+from rayrdma.framework.core.consensus.sessions import NeverExecuted
+from rayrdma.framework.core.consensus.waits import WaitCall
+from rayrdma.framework.core.serde.calls import Raised, error_in, load_error_type, may_import
+from rayrdma.framework.core.serde.values import load, load_received
+from rayrdma.framework.core.state_machine.context import forbid_in_method, in_replicated_method
+from rayrdma.framework.primitives.steps import Step
 from rayrdma.model.errors import UsageError
 from rayrdma.process_state import per_process
-from rayrdma.replication.client.session import noop_for
-from rayrdma.replication.consensus.entries import Command
-from rayrdma.replication.consensus.sessions import NeverExecuted
-from rayrdma.replication.consensus.waits import WaitCall
-from rayrdma.replication.serde.calls import Raised, error_in, load_error_type, may_import
-from rayrdma.replication.serde.values import load, load_received
-from rayrdma.replication.state_machine.context import forbid_in_method, in_replicated_method
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.steady_clock import monotonic
 
 CLEANUP_WAIT_S = 5.0
 """How long an interrupted caller waits for its cleanup. After that, the cleanup continues in the background."""

@@ -6,16 +6,16 @@ from collections.abc import Callable, ItemsView, Iterator, Mapping, MutableMappi
 from functools import partial
 from typing import Any, ClassVar
 
-from rayrdma.actors.replicated.api.decorator import read
-from rayrdma.actors.replicated.primitives.base import Primitive
-from rayrdma.actors.replicated.primitives.claims import Claim
+from rayrdma.framework.api.decorator import read
+from rayrdma.framework.core.serde.script_classes import RESTORE_CLASSES, Misfit
+from rayrdma.framework.core.serde.script_keys import stored_key, stored_keys
+from rayrdma.framework.earlier.added_fields import hashed_without
+from rayrdma.framework.primitives.base import Primitive
+from rayrdma.framework.primitives.claims import Claim
 
 # Actors stored by earlier releases refer to the queue classes through this module, so it must keep exporting them.
-from rayrdma.actors.replicated.primitives.queue_state import Items as Items
-from rayrdma.actors.replicated.primitives.queues import Queue as Queue
-from rayrdma.replication.serde.added_fields import hashed_without
-from rayrdma.replication.serde.script_classes import RESTORE_CLASSES, Misfit
-from rayrdma.replication.serde.script_keys import stored_key, stored_keys
+from rayrdma.framework.primitives.queue_state import Items as Items
+from rayrdma.framework.primitives.queues import Queue as Queue
 
 
 class Agreements:

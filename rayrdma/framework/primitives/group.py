@@ -18,34 +18,34 @@ from typing import Any
 
 import cloudpickle
 
-from rayrdma.actors.ray_support.nodes import first_nodes
-from rayrdma.actors.replicated.api.joined import Joined
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
-from rayrdma.actors.replicated.code.bundle import bundle_class
-from rayrdma.actors.replicated.directory.create import create_stand_alone
-from rayrdma.actors.replicated.directory.existing import check_not_constructing
-from rayrdma.actors.replicated.directory.history import protect_history
-from rayrdma.actors.replicated.directory.killing import end_actor, keeps_data
-from rayrdma.actors.replicated.directory.namespaces import resolve_namespace
-from rayrdma.actors.replicated.hosting.placement import choose_nodes
-from rayrdma.actors.replicated.node.transport import Transport, require_transport, validated_transport
-from rayrdma.actors.replicated.persistence.storage_config import check_storage_path, resolve_storage
-from rayrdma.actors.replicated.primitives.collections import Agreements
-from rayrdma.actors.replicated.primitives.group_checks import check_not_awaited, check_permission, require_memory
-from rayrdma.actors.replicated.primitives.group_registers import (
+from rayrdma.framework.api.joined import Joined
+from rayrdma.framework.caller.refs.actor_ref import ActorRef
+from rayrdma.framework.code.bundle import bundle_class
+from rayrdma.framework.directory.create import create_stand_alone
+from rayrdma.framework.directory.existing import check_not_constructing
+from rayrdma.framework.directory.history import protect_history
+from rayrdma.framework.directory.killing import end_actor, keeps_data
+from rayrdma.framework.directory.namespaces import resolve_namespace
+from rayrdma.framework.hosting.placement import choose_nodes
+from rayrdma.framework.node.transport import Transport, require_transport, validated_transport
+from rayrdma.framework.persistence.storage_config import check_storage_path, resolve_storage
+from rayrdma.framework.primitives.collections import Agreements
+from rayrdma.framework.primitives.group_checks import check_not_awaited, check_permission, require_memory
+from rayrdma.framework.primitives.group_registers import (
     StoredGroup,
     log_backed_registers,
     memory_backed_registers,
 )
-from rayrdma.actors.replicated.primitives.ranks import Ranks
-from rayrdma.actors.replicated.replica.runner import LocalReplica
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
-from rayrdma.actors.replicated.spec.limits import NO_LIMIT, shape_for
-from rayrdma.actors.replicated.spec.names import full_name
+from rayrdma.framework.primitives.ranks import Ranks
+from rayrdma.framework.replica.runner import LocalReplica
+from rayrdma.framework.spec.actor_spec import ActorSpec
+from rayrdma.framework.spec.limits import NO_LIMIT, shape_for
+from rayrdma.framework.spec.names import full_name
 from rayrdma.model.errors import UsageError
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.quorums import majority
 from rayrdma.model.regions import Region, Value
+from rayrdma.system.ray_support.nodes import first_nodes
 
 
 class Group:
@@ -266,7 +266,7 @@ class Membership:
                 f"Experiment with faults=[Crash(memory={crashed[0]})]."
             )
         # Imported here, so that programs that never run a protocol do not load the laboratory.
-        from rayrdma.actors.laboratory.group_run import GroupRun
+        from rayrdma.actors.group_run import GroupRun
 
         count, memories = self._ranks.count, self._spec.memories
         return GroupRun(self._folder.path, count, memories, self.rank, protocol, name).decide(value, timeout)

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence, Sized
 from typing import Any, NoReturn
 
-from rayrdma.actors.replicated.api.joined import Joined
-from rayrdma.actors.replicated.primitives.collections import Agreements
-from rayrdma.actors.replicated.primitives.group_checks import (
+from rayrdma.framework.api.joined import Joined
+from rayrdma.framework.primitives.collections import Agreements
+from rayrdma.framework.primitives.group_checks import (
     check_not_awaited,
     check_permission,
     check_value,
@@ -19,9 +19,9 @@ from rayrdma.actors.replicated.primitives.group_checks import (
     require_region,
     require_registers,
 )
-from rayrdma.actors.replicated.primitives.ranks import Ranks
-from rayrdma.actors.replicated.replica.runner import LocalReplica
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
+from rayrdma.framework.primitives.ranks import Ranks
+from rayrdma.framework.replica.runner import LocalReplica
+from rayrdma.framework.spec.actor_spec import ActorSpec
 from rayrdma.model.errors import NoSuchRegister, UsageError, require_integer
 from rayrdma.model.memory import Memory
 from rayrdma.model.operations import CHANGE_PERMISSION, COMPARE_AND_SWAP, READ_KINDS, READ_RANGE, WRITE_RANGE, Kind

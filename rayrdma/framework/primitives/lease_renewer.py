@@ -7,11 +7,11 @@ from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple
 
-from rayrdma.actors.replicated.caller.remote.handle_queue import MAY_OVERTAKE
-from rayrdma.actors.replicated.common import background_failures
-from rayrdma.actors.replicated.common.fork_hooks import forks
-from rayrdma.actors.replicated.common.scheduler import NEVER, Job
-from rayrdma.actors.replicated.common.threads import exit_as_error
+from rayrdma.framework.caller.remote.handle_queue import MAY_OVERTAKE
+from rayrdma.framework.common import background_failures
+from rayrdma.framework.common.fork_hooks import forks
+from rayrdma.framework.common.scheduler import NEVER, Job
+from rayrdma.framework.common.threads import exit_as_error
 from rayrdma.process_state import per_process_cache
 
 RENEWAL_JOB = "lease renewal"

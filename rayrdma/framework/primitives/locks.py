@@ -24,23 +24,23 @@ from operator import itemgetter
 from pathlib import Path
 from typing import Any, NamedTuple, Unpack
 
-from rayrdma.actors.replicated.common.fork_hooks import forks
-from rayrdma.actors.replicated.primitives.base import (
+from rayrdma.framework.common.fork_hooks import forks
+from rayrdma.framework.core.state_machine.context import forbid_in_method
+from rayrdma.framework.primitives.base import (
     Options,
     Primitive,
     check_lease_duration,
     deadline_after,
     until_true,
 )
-from rayrdma.actors.replicated.primitives.claims import Claim, Cleanup
-from rayrdma.actors.replicated.primitives.lease_renewer import LeaseRenewer
-from rayrdma.actors.replicated.primitives.lock_state import Leases
-from rayrdma.actors.replicated.primitives.steps import Steps, run, run_async
+from rayrdma.framework.primitives.claims import Claim, Cleanup
+from rayrdma.framework.primitives.lease_renewer import LeaseRenewer
+from rayrdma.framework.primitives.lock_state import Leases
+from rayrdma.framework.primitives.steps import Steps, run, run_async
 from rayrdma.interrupts import InterruptSafe
 from rayrdma.model.errors import UsageError, require_integer
 from rayrdma.process_state import per_process_cache
-from rayrdma.replication.state_machine.context import forbid_in_method
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.steady_clock import monotonic
 
 
 @per_process_cache(maxsize=4096)

@@ -7,11 +7,11 @@ from collections import deque
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from rayrdma.actors.replicated.api.decorator import read
-from rayrdma.actors.replicated.primitives.base import (
+from rayrdma.framework.api.decorator import read
+from rayrdma.framework.core.state_machine.context import lease_seconds_left, now
+from rayrdma.framework.primitives.base import (
     UNKNOWN_LEASE_S,
 )
-from rayrdma.replication.state_machine.context import lease_seconds_left, now
 
 
 class Retried(NamedTuple):

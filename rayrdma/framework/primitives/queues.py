@@ -11,23 +11,23 @@ from typing import Any, ClassVar, Unpack
 from ray.exceptions import RaySystemError
 from ray.util.queue import Empty, Full
 
-from rayrdma.actors.replicated.primitives.base import (
+from rayrdma.framework.core.consensus.waits import WaitCall
+from rayrdma.framework.core.serde.calls import MISSING_CODE_ERRORS
+from rayrdma.framework.core.state_machine.context import forbid_in_method
+from rayrdma.framework.primitives.base import (
     Options,
     Primitive,
     check_lease_duration,
     deadline_after,
     until_true,
 )
-from rayrdma.actors.replicated.primitives.borrowing import Attempt, Borrowing
-from rayrdma.actors.replicated.primitives.claims import Claim
-from rayrdma.actors.replicated.primitives.dead_letters import DeadLetter, ids_of
-from rayrdma.actors.replicated.primitives.queue_state import Items
-from rayrdma.actors.replicated.primitives.steps import Steps, run, run_async
+from rayrdma.framework.primitives.borrowing import Attempt, Borrowing
+from rayrdma.framework.primitives.claims import Claim
+from rayrdma.framework.primitives.dead_letters import DeadLetter, ids_of
+from rayrdma.framework.primitives.queue_state import Items
+from rayrdma.framework.primitives.steps import Steps, run, run_async
 from rayrdma.model.errors import EnvironmentProblem, UsageError, require_integer
-from rayrdma.replication.consensus.waits import WaitCall
-from rayrdma.replication.serde.calls import MISSING_CODE_ERRORS
-from rayrdma.replication.state_machine.context import forbid_in_method
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.steady_clock import monotonic
 
 DECODE_ERRORS = *MISSING_CODE_ERRORS, EnvironmentProblem, RaySystemError
 """The exceptions that a call may raise if its result cannot be unpickled."""

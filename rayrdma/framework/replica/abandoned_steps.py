@@ -12,11 +12,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from rayrdma.actors.replicated.common.scheduler import NEVER, Job
-from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
-from rayrdma.replication.coroutines.machine import CoroutineMachine
-from rayrdma.replication.state_machine.background_copy import is_slow_to_pickle
-from rayrdma.steady_clock import monotonic
+from rayrdma.framework.common.scheduler import NEVER, Job
+from rayrdma.framework.core.coroutines.machine import CoroutineMachine
+from rayrdma.framework.core.state_machine.background_copy import is_slow_to_pickle
+from rayrdma.framework.replica.supervisor import ReplicaSupervisor
+from rayrdma.system.steady_clock import monotonic
 
 MAX_INLINE_BYTES = 1 << 18
 MAX_INLINE_TASKS = 200

@@ -11,8 +11,9 @@ from collections.abc import Sequence
 
 import msgspec
 
-from rayrdma.actors.replicated.common import background_failures
-from rayrdma.actors.replicated.node.blob_service import (
+from rayrdma.framework.common import background_failures
+from rayrdma.framework.core.consensus.carrier import RETRY_AFTER_MS, Carrier
+from rayrdma.framework.node.blob_service import (
     BLOB_PART,
     BlobReply,
     BlobRequest,
@@ -21,14 +22,13 @@ from rayrdma.actors.replicated.node.blob_service import (
     Pin,
     Release,
 )
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
+from rayrdma.framework.node.log_directory import LogDirectory
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.process import Process
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.blobs.blob import Blob, with_file
-from rayrdma.replication.blobs.bundle import Bundle, blob_ids_in, blobs_of, lacks_blobs
-from rayrdma.replication.consensus.carrier import RETRY_AFTER_MS, Carrier
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.steady_clock import monotonic
+from rayrdma.transports.blobs.blob import Blob, with_file
+from rayrdma.transports.blobs.bundle import Bundle, blob_ids_in, blobs_of, lacks_blobs
 from rayrdma.transports.tcp import TcpEnd
 
 MIN_POLL_MS, MAX_POLL_MS, POLL_DIVISOR = 0.25, 200.0, 8

@@ -14,8 +14,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
-from rayrdma.actors.process.omega import is_process_running
-from rayrdma.actors.replicated.node.markers import (
+from rayrdma.framework.core.coroutines.named_calls import TASK_PREFIX
+from rayrdma.framework.core.coroutines.protocol import ON_REQUEST
+from rayrdma.framework.node.markers import (
     CallMarker,
     marker_text,
     read_marker,
@@ -23,8 +24,7 @@ from rayrdma.actors.replicated.node.markers import (
     record_strike,
     record_task_strike,
 )
-from rayrdma.replication.coroutines.named_calls import TASK_PREFIX
-from rayrdma.replication.coroutines.protocol import ON_REQUEST
+from rayrdma.system.process.omega import is_process_running
 
 CANCELLED_ON_REQUEST = "blocked the actor until rayrdma cancel or cancel_call ended it"
 

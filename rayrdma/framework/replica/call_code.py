@@ -18,20 +18,20 @@ from functools import lru_cache, partial
 import ray
 from msgspec.structs import replace
 
-from rayrdma.actors.ray_support.head_requests import ask_head
-from rayrdma.actors.replicated.code.bundle import NO_CODE, ClassCode, read_code
-from rayrdma.actors.replicated.code.data_files import accepting
-from rayrdma.actors.replicated.code.importer import MAX_CACHED_CLASSES, BundleImporter, Modules
-from rayrdma.actors.replicated.code.worker_setup import export_worker_setup
-from rayrdma.actors.replicated.outside.options import Variables
-from rayrdma.actors.replicated.replica.missing_environment import find_missing
-from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
-from rayrdma.actors.replicated.spec.job_environment import RESTART_REMEDY
-from rayrdma.actors.replicated.spec.names import NAMESPACE_SEPARATOR
-from rayrdma.legacy import OLD_NAMES_VARIABLE
-from rayrdma.replication.consensus.interface import NO_STATE
-from rayrdma.replication.pools.pool_machine import Pool
-from rayrdma.replication.state_machine.earlier_code import JOB_CODE
+from rayrdma.framework.code.bundle import NO_CODE, ClassCode, read_code
+from rayrdma.framework.code.data_files import accepting
+from rayrdma.framework.code.importer import MAX_CACHED_CLASSES, BundleImporter, Modules
+from rayrdma.framework.code.worker_setup import export_worker_setup
+from rayrdma.framework.core.consensus.interface import NO_STATE
+from rayrdma.framework.core.pools.pool_machine import Pool
+from rayrdma.framework.core.state_machine.earlier_code import JOB_CODE
+from rayrdma.framework.earlier.names import OLD_NAMES_VARIABLE
+from rayrdma.framework.outside.options import Variables
+from rayrdma.framework.replica.missing_environment import find_missing
+from rayrdma.framework.replica.supervisor import ReplicaSupervisor
+from rayrdma.framework.spec.job_environment import RESTART_REMEDY
+from rayrdma.framework.spec.names import NAMESPACE_SEPARATOR
+from rayrdma.system.ray_support.head_requests import ask_head
 
 
 class CallCode:

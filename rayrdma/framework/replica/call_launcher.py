@@ -15,26 +15,26 @@ from typing import Any, NamedTuple, TypeAlias
 import ray
 from ray.exceptions import TaskCancelledError
 
-from rayrdma.actors.replicated.common.scheduler import NEVER, Job
-from rayrdma.actors.replicated.outside.answers import failure
-from rayrdma.actors.replicated.outside.shared_puts import SharedPuts
-from rayrdma.actors.replicated.outside.submission import NO_RESULT, submit, unknown_outcome
-from rayrdma.actors.replicated.replica.abandoned_steps import AbandonedSteps
-from rayrdma.actors.replicated.replica.call_code import CallCode
-from rayrdma.actors.replicated.replica.call_settler import CallKey, CallSettler
-from rayrdma.actors.replicated.replica.directory_protocol import Directory
-from rayrdma.actors.replicated.replica.election import HANDOVER_S
-from rayrdma.actors.replicated.replica.head_waits import HeadWaits
-from rayrdma.actors.replicated.replica.holder_watch import HolderWatch
-from rayrdma.actors.replicated.replica.local_calls import LocalCalls
-from rayrdma.actors.replicated.replica.step_thread import StepThread
-from rayrdma.actors.replicated.replica.step_workers import StepWorkers
-from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
+from rayrdma.framework.common.scheduler import NEVER, Job
+from rayrdma.framework.core.coroutines.protocol import CallCancelled
+from rayrdma.framework.core.serde.calls import raised_in
+from rayrdma.framework.core.state_machine.outbox_records import OutsideCall, Receiver
+from rayrdma.framework.outside.answers import failure
+from rayrdma.framework.outside.shared_puts import SharedPuts
+from rayrdma.framework.outside.submission import NO_RESULT, submit, unknown_outcome
+from rayrdma.framework.replica.abandoned_steps import AbandonedSteps
+from rayrdma.framework.replica.call_code import CallCode
+from rayrdma.framework.replica.call_settler import CallKey, CallSettler
+from rayrdma.framework.replica.directory_protocol import Directory
+from rayrdma.framework.replica.election import HANDOVER_S
+from rayrdma.framework.replica.head_waits import HeadWaits
+from rayrdma.framework.replica.holder_watch import HolderWatch
+from rayrdma.framework.replica.local_calls import LocalCalls
+from rayrdma.framework.replica.step_thread import StepThread
+from rayrdma.framework.replica.step_workers import StepWorkers
+from rayrdma.framework.replica.supervisor import ReplicaSupervisor
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.coroutines.protocol import CallCancelled
-from rayrdma.replication.serde.calls import raised_in
-from rayrdma.replication.state_machine.outbox_records import OutsideCall, Receiver
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.steady_clock import monotonic
 
 ORDERED_HANDOVER_S = 0.25
 """Replaces `HANDOVER_S` once a later call to the same Ray actor is due, because all later calls wait meanwhile."""

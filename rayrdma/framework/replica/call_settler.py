@@ -19,27 +19,27 @@ from typing import TypeAlias
 import ray
 from ray.exceptions import TaskCancelledError
 
-from rayrdma.actors.ray_support.head_requests import HeadAnswers, NeedsHead
-from rayrdma.actors.replicated.caller.sessions.blocking import result
-from rayrdma.actors.replicated.caller.sessions.session_pool import SessionPool
-from rayrdma.actors.replicated.common.fork_hooks import forks
-from rayrdma.actors.replicated.common.scheduler import NEVER, Job
-from rayrdma.actors.replicated.node.dialing import LocalDialer
-from rayrdma.actors.replicated.node.errors import ActorStopped
-from rayrdma.actors.replicated.outside.answers import NotReady, failure, fetch_answer
-from rayrdma.actors.replicated.outside.shared_puts import Put
-from rayrdma.actors.replicated.replica.call_code import CallCode
-from rayrdma.actors.replicated.replica.head_waits import HeadQueue
-from rayrdma.actors.replicated.replica.local_calls import LocalCalls
-from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
+from rayrdma.framework.caller.sessions.blocking import result
+from rayrdma.framework.caller.sessions.session_pool import SessionPool
+from rayrdma.framework.common.fork_hooks import forks
+from rayrdma.framework.common.scheduler import NEVER, Job
+from rayrdma.framework.core.consensus.interface import SETTLE, StateTooLarge
+from rayrdma.framework.core.coroutines.protocol import StateNotCopyable
+from rayrdma.framework.core.pools.member_table import NotHere
+from rayrdma.framework.core.pools.pool_machine import Pool
+from rayrdma.framework.core.serde.calls import error_in, pack
+from rayrdma.framework.core.state_machine.outbox_records import OutsideCall
+from rayrdma.framework.node.dialing import LocalDialer
+from rayrdma.framework.node.errors import ActorStopped
+from rayrdma.framework.outside.answers import NotReady, failure, fetch_answer
+from rayrdma.framework.outside.shared_puts import Put
+from rayrdma.framework.replica.call_code import CallCode
+from rayrdma.framework.replica.head_waits import HeadQueue
+from rayrdma.framework.replica.local_calls import LocalCalls
+from rayrdma.framework.replica.supervisor import ReplicaSupervisor
 from rayrdma.model.errors import EnvironmentProblem, UsageError
-from rayrdma.replication.consensus.interface import SETTLE, StateTooLarge
-from rayrdma.replication.coroutines.protocol import StateNotCopyable
-from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.pools.pool_machine import Pool
-from rayrdma.replication.serde.calls import error_in, pack
-from rayrdma.replication.state_machine.outbox_records import OutsideCall
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.ray_support.head_requests import HeadAnswers, NeedsHead
+from rayrdma.system.steady_clock import monotonic
 
 SETTLE_JOB = "logging the results of calls"
 """The name under which `Status.failures` lists the results that wait."""

@@ -19,15 +19,15 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-from rayrdma.actors.replicated.common import background_failures
-from rayrdma.actors.replicated.common.scheduler import Job
-from rayrdma.actors.replicated.spec.actor_spec import Storage
-from rayrdma.replication.blobs.blob import MIN_BLOB_BYTES
-from rayrdma.steady_clock import monotonic
-from rayrdma.storage.files import open_storage_files, run_storage_steps
-from rayrdma.storage.journal_writer import JournalWriter, write_snapshot
-from rayrdma.storage.operations import Steps
-from rayrdma.storage.paths import is_bucket
+from rayrdma.framework.common import background_failures
+from rayrdma.framework.common.scheduler import Job
+from rayrdma.framework.spec.actor_spec import Storage
+from rayrdma.framework.storage.files import open_storage_files, run_storage_steps
+from rayrdma.framework.storage.journal_writer import JournalWriter, write_snapshot
+from rayrdma.framework.storage.operations import Steps
+from rayrdma.framework.storage.paths import is_bucket
+from rayrdma.system.steady_clock import monotonic
+from rayrdma.transports.blobs.blob import MIN_BLOB_BYTES
 
 MIN_BYTES_BETWEEN = 1 << 20
 """The minimum bytes of batches between two snapshots of a busy actor, and between two routine garbage collections."""

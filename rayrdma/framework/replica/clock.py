@@ -14,15 +14,15 @@ import weakref
 from functools import partial
 from pathlib import Path
 
-from rayrdma.actors.replicated.caller.sessions.blocking import LogClient
-from rayrdma.actors.replicated.common.background_failures import attempt
-from rayrdma.actors.replicated.common.scheduler import NEVER, Job
-from rayrdma.actors.replicated.node.dialing import LocalDialer
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.linux_constants import CLOCK_BOOTTIME
-from rayrdma.replication.consensus.log_clock import LogClock
-from rayrdma.replication.consensus.serving import LOG_TIME, ReadCall
-from rayrdma.replication.serde.calls import NO_ARGUMENTS, unpack
+from rayrdma.framework.caller.sessions.blocking import LogClient
+from rayrdma.framework.common.background_failures import attempt
+from rayrdma.framework.common.scheduler import NEVER, Job
+from rayrdma.framework.core.consensus.log_clock import LogClock
+from rayrdma.framework.core.consensus.serving import LOG_TIME, ReadCall
+from rayrdma.framework.core.serde.calls import NO_ARGUMENTS, unpack
+from rayrdma.framework.node.dialing import LocalDialer
+from rayrdma.framework.node.log_directory import LogDirectory
+from rayrdma.system.linux_constants import CLOCK_BOOTTIME
 
 SYNC_JOB, SAVE_JOB = "clock synchronization", "saving the log time"
 SYNC_TIMEOUT_S = 30.0

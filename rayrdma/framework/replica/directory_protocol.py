@@ -10,13 +10,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Protocol
 
-from rayrdma.actors.replicated.code.bundle import ClassCode
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.actors.replicated.replica.local_calls import LocalCalls
-from rayrdma.actors.replicated.replica.outbox_view import OutboxView
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, Storage
-from rayrdma.actors.replicated.spec.settings import Settings
-from rayrdma.replication.state_machine.outbox_records import Receiver
+from rayrdma.framework.code.bundle import ClassCode
+from rayrdma.framework.core.state_machine.outbox_records import Receiver
+from rayrdma.framework.node.log_directory import LogDirectory
+from rayrdma.framework.replica.local_calls import LocalCalls
+from rayrdma.framework.replica.outbox_view import OutboxView
+from rayrdma.framework.spec.actor_spec import ActorSpec, Storage
+from rayrdma.framework.spec.settings import Settings
 
 
 class Dispatcher(Protocol):

@@ -28,12 +28,12 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from rayrdma.actors.process.omega import HANG_TIMEOUT_S, RESTART_GRACE_STEPS, MemoryBoard
-from rayrdma.actors.replicated.node.heartbeats import NO_HEARTBEAT, Heartbeat, Priority
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.actors.replicated.replica.idle_heartbeats import IdleAwareOmega
+from rayrdma.framework.node.heartbeats import NO_HEARTBEAT, Heartbeat, Priority
+from rayrdma.framework.node.log_directory import LogDirectory
+from rayrdma.framework.replica.idle_heartbeats import IdleAwareOmega
 from rayrdma.model.quorums import majority
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.process.omega import HANG_TIMEOUT_S, RESTART_GRACE_STEPS, MemoryBoard
+from rayrdma.system.steady_clock import monotonic
 from rayrdma.transports.connection import Connection
 
 HANDOVER_S = 5.0

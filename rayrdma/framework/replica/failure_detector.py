@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.actors.replicated.node.markers import is_executing
-from rayrdma.actors.replicated.node.membership import ReplicaId
-from rayrdma.actors.replicated.node.transport import VERBS
-from rayrdma.actors.replicated.replica.election import Candidacy, ClaimBoard, StableOmega
-from rayrdma.actors.replicated.replica.memory_connections import MemoryConnections
-from rayrdma.actors.replicated.replica.reachability import MultiNodeBoard, MultiNodeOmega, VerbsBoard
+from rayrdma.framework.node.log_directory import LogDirectory
+from rayrdma.framework.node.markers import is_executing
+from rayrdma.framework.node.membership import ReplicaId
+from rayrdma.framework.node.transport import VERBS
+from rayrdma.framework.replica.election import Candidacy, ClaimBoard, StableOmega
+from rayrdma.framework.replica.memory_connections import MemoryConnections
+from rayrdma.framework.replica.reachability import MultiNodeBoard, MultiNodeOmega, VerbsBoard
 
 SINGLE_NODE_HEARTBEAT_INTERVAL_S = 0.2
 """The heartbeat interval of a single-node actor. It can be long, because the kernel reports a local process's death, so

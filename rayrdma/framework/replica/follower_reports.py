@@ -9,13 +9,13 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 
-from rayrdma.actors.replicated.caller.sessions.blocking import LogClient
-from rayrdma.actors.replicated.common.scheduler import NEVER, Job
-from rayrdma.actors.replicated.node.dialing import LocalDialer
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
+from rayrdma.framework.caller.sessions.blocking import LogClient
+from rayrdma.framework.common.scheduler import NEVER, Job
+from rayrdma.framework.core.consensus.serving import FOLLOWER_REPORT, ReadCall
+from rayrdma.framework.core.executor.follower import Follower, Report
+from rayrdma.framework.node.dialing import LocalDialer
+from rayrdma.framework.node.log_directory import LogDirectory
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.serving import FOLLOWER_REPORT, ReadCall
-from rayrdma.replication.executor.follower import Follower, Report
 
 REPORT_JOB = "reporting to the leader"
 REPORT_TIMEOUT_S = 5.0

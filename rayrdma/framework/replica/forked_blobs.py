@@ -10,10 +10,10 @@ import os
 from collections.abc import Callable
 from contextlib import suppress
 
-from rayrdma.replication.blobs.blob import Blob
-from rayrdma.replication.blobs.bundle import Bundle, as_bundle, by_name, is_bundle, with_blobs
-from rayrdma.replication.consensus.interface import BackgroundCall
+from rayrdma.framework.core.consensus.interface import BackgroundCall
 from rayrdma.transports.blob_files import WHILE_MAPPED, BlobFiles
+from rayrdma.transports.blobs.blob import Blob
+from rayrdma.transports.blobs.bundle import Bundle, as_bundle, by_name, is_bundle, with_blobs
 
 TOKEN_BYTES = 16
 

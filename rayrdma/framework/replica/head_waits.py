@@ -6,11 +6,11 @@ from collections import deque
 from collections.abc import Callable, Hashable, Iterable
 from typing import Generic, TypeVar
 
-from rayrdma.actors.ray_support.head import head
-from rayrdma.actors.ray_support.head_requests import HeadAnswers, NeedsHead
-from rayrdma.actors.replicated.common.fork_hooks import forks
-from rayrdma.actors.replicated.common.scheduler import NEVER, Job
+from rayrdma.framework.common.fork_hooks import forks
+from rayrdma.framework.common.scheduler import NEVER, Job
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.system.ray_support.head import head
+from rayrdma.system.ray_support.head_requests import HeadAnswers, NeedsHead
 
 T = TypeVar("T")
 HEAD_RETRY_S = 0.5

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 from functools import partial
 
-from rayrdma.actors.replicated.common.scheduler import Job
-from rayrdma.actors.replicated.node.errors import ActorStopped
-from rayrdma.actors.replicated.outside.answers import failure
-from rayrdma.actors.replicated.replica.call_settler import CallSettler
-from rayrdma.actors.replicated.replica.directory_protocol import Directory
-from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
-from rayrdma.replication.state_machine.outbox_records import Receiver
+from rayrdma.framework.common.scheduler import Job
+from rayrdma.framework.core.state_machine.outbox_records import Receiver
+from rayrdma.framework.node.errors import ActorStopped
+from rayrdma.framework.outside.answers import failure
+from rayrdma.framework.replica.call_settler import CallSettler
+from rayrdma.framework.replica.directory_protocol import Directory
+from rayrdma.framework.replica.supervisor import ReplicaSupervisor
 
 HOLDER_CHECK_DELAY_S = 2.0
 

@@ -19,8 +19,8 @@ import math
 import threading
 from typing import Any
 
-from rayrdma.actors.process.omega import LiveOmega
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.process.omega import LiveOmega
+from rayrdma.system.steady_clock import monotonic
 
 IDLE_HEARTBEAT_INTERVAL_S = 1.0
 """The interval between two heartbeats of an idle process."""

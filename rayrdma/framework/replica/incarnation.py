@@ -17,37 +17,37 @@ from collections.abc import Callable, Sequence
 from functools import cached_property, partial
 from typing import Any, cast
 
-from rayrdma.actors.process.live_process import MAX_MESSAGES_PER_STEP, CrashCountdown, kill_this_process
-from rayrdma.actors.replicated.code.importer import USER_PROCESS_MODULES, Modules
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.actors.replicated.node.membership import ReplicaId
-from rayrdma.actors.replicated.node.segments import VERBS_LOG
-from rayrdma.actors.replicated.node.transport import VERBS
-from rayrdma.actors.replicated.replica.blob_carrier import BlobCarrier
-from rayrdma.actors.replicated.replica.clock import log_clock
-from rayrdma.actors.replicated.replica.election import Candidacy
-from rayrdma.actors.replicated.replica.failure_detector import create_omega, heartbeat_board
-from rayrdma.actors.replicated.replica.journaler import Journaler
-from rayrdma.actors.replicated.replica.memory_connections import MemoryConnections
-from rayrdma.actors.replicated.replica.poll_interval import BUSY_FOLLOWER_POLL_S, MAX_FOLLOWER_POLL_S
-from rayrdma.actors.replicated.replica.protocol import ReplicaProcess, ReplicaProtocol, decode_request, on_main_thread
-from rayrdma.actors.replicated.replica.reachability import MultiNodeBoard
-from rayrdma.actors.replicated.replica.watchdog import SharedMarkers
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
-from rayrdma.actors.replicated.spec.limits import state_capacity_bytes
+from rayrdma.framework.code.importer import USER_PROCESS_MODULES, Modules
+from rayrdma.framework.core.consensus.entries import LOG, Command, snapshot_region
+from rayrdma.framework.core.consensus.invariants import InvariantBroken
+from rayrdma.framework.core.consensus.log import Replica
+from rayrdma.framework.core.consensus.serving import ReadCall
+from rayrdma.framework.core.executor.executor import Executor
+from rayrdma.framework.core.pools.pool_machine import Pool
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.interruption import find_interruption
+from rayrdma.framework.core.state_machine.verifier import Difference
+from rayrdma.framework.node.log_directory import LogDirectory
+from rayrdma.framework.node.membership import ReplicaId
+from rayrdma.framework.node.segments import VERBS_LOG
+from rayrdma.framework.node.transport import VERBS
+from rayrdma.framework.replica.blob_carrier import BlobCarrier
+from rayrdma.framework.replica.clock import log_clock
+from rayrdma.framework.replica.election import Candidacy
+from rayrdma.framework.replica.failure_detector import create_omega, heartbeat_board
+from rayrdma.framework.replica.journaler import Journaler
+from rayrdma.framework.replica.memory_connections import MemoryConnections
+from rayrdma.framework.replica.poll_interval import BUSY_FOLLOWER_POLL_S, MAX_FOLLOWER_POLL_S
+from rayrdma.framework.replica.protocol import ReplicaProcess, ReplicaProtocol, decode_request, on_main_thread
+from rayrdma.framework.replica.reachability import MultiNodeBoard
+from rayrdma.framework.replica.watchdog import SharedMarkers
+from rayrdma.framework.spec.actor_spec import ActorSpec
+from rayrdma.framework.spec.limits import state_capacity_bytes
 from rayrdma.model.errors import EnvironmentProblem, ProtocolError, RayrdmaError
 from rayrdma.model.regions import MALFORMED_DATA_ERRORS
 from rayrdma.model.signatures import Identity, Signer, Verifier
-from rayrdma.replication.consensus.entries import LOG, Command, snapshot_region
-from rayrdma.replication.consensus.invariants import InvariantBroken
-from rayrdma.replication.consensus.log import Replica
-from rayrdma.replication.consensus.serving import ReadCall
-from rayrdma.replication.executor.executor import Executor
-from rayrdma.replication.pools.pool_machine import Pool
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.interruption import find_interruption
-from rayrdma.replication.state_machine.verifier import Difference
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.process.live_process import MAX_MESSAGES_PER_STEP, CrashCountdown, kill_this_process
+from rayrdma.system.steady_clock import monotonic
 from rayrdma.transports.local_socket import LocalSocket
 from rayrdma.transports.message_stream import decode_message
 from rayrdma.transports.shm import ShmConnection, ShmFan

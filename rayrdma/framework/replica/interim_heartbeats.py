@@ -10,10 +10,10 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
-from rayrdma.actors.replicated.common.scheduler import NEVER, Job
+from rayrdma.framework.common.scheduler import NEVER, Job
+from rayrdma.framework.storage.files import StorageFiles, open_storage_files
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.steady_clock import monotonic
-from rayrdma.storage.files import StorageFiles, open_storage_files
+from rayrdma.system.steady_clock import monotonic
 
 MIN_DELAY_S = 0.25
 """How long a write must have taken before it starts heartbeats. After a shorter one, the storage thread is in time."""

@@ -4,7 +4,7 @@ The path of a response:
 1. The log decides a batch, and the leader applies it. `Journaler` queues the batch, and its `send` receives the
    response.
 2. All queued batches are stored in one write, with the outcomes of their commands. The leader then checks that no other
-   cluster has claimed the actor: see `rayrdma.storage.journal`. While the disk is fast, the replica's own thread does
+   cluster has claimed the actor: see `storage.journal`. While the disk is fast, the replica's own thread does
    this, because waking another thread would cost as much as the write. Otherwise the storage thread does.
 3. Only then are the responses sent. A follower sends no responses, and redirects clients to the leader instead.
 
@@ -29,27 +29,27 @@ from contextlib import nullcontext
 from functools import partial
 from typing import NamedTuple
 
-from rayrdma.actors.replicated.common import background_failures
-from rayrdma.actors.replicated.persistence.records import heartbeat_steps
-from rayrdma.actors.replicated.replica.checkpoints import Checkpoints
-from rayrdma.actors.replicated.replica.interim_heartbeats import InterimHeartbeats
-from rayrdma.actors.replicated.spec.actor_spec import Storage
+from rayrdma.framework.common import background_failures
+from rayrdma.framework.core.consensus.entries import Batch, Command, Request
+from rayrdma.framework.core.consensus.invariants import InvariantBroken
+from rayrdma.framework.core.consensus.leader import Leader
+from rayrdma.framework.core.consensus.log import Replica
+from rayrdma.framework.core.consensus.serving import Redirect, Response
+from rayrdma.framework.core.lifecycle.replay import StoredBatch
+from rayrdma.framework.core.pools.pool_machine import FINISH_MOVE, START_MOVE
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.outbox_records import OUTBOX_PREFIX
+from rayrdma.framework.persistence.records import heartbeat_steps
+from rayrdma.framework.replica.checkpoints import Checkpoints
+from rayrdma.framework.replica.interim_heartbeats import InterimHeartbeats
+from rayrdma.framework.spec.actor_spec import Storage
+from rayrdma.framework.storage.files import StorageFiles, local_path, open_storage_files, run_storage_steps
+from rayrdma.framework.storage.journal import Moved
+from rayrdma.framework.storage.journal_writer import JournalWriter
 from rayrdma.model.regions import Record
-from rayrdma.replication.blobs.blob import MIN_BLOB_BYTES
-from rayrdma.replication.blobs.records import encode_record
-from rayrdma.replication.consensus.entries import Batch, Command, Request
-from rayrdma.replication.consensus.invariants import InvariantBroken
-from rayrdma.replication.consensus.leader import Leader
-from rayrdma.replication.consensus.log import Replica
-from rayrdma.replication.consensus.serving import Redirect, Response
-from rayrdma.replication.lifecycle.replay import StoredBatch
-from rayrdma.replication.pools.pool_machine import FINISH_MOVE, START_MOVE
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
-from rayrdma.steady_clock import monotonic
-from rayrdma.storage.files import StorageFiles, local_path, open_storage_files, run_storage_steps
-from rayrdma.storage.journal import Moved
-from rayrdma.storage.journal_writer import JournalWriter
+from rayrdma.system.steady_clock import monotonic
+from rayrdma.transports.blobs.blob import MIN_BLOB_BYTES
+from rayrdma.transports.blobs.records import encode_record
 from rayrdma.transports.local_socket import LocalSocket
 from rayrdma.version import FORMAT
 
@@ -154,7 +154,7 @@ class Journaler:
         # The last slot that must be stored before it is acknowledged, regardless of flush_seconds.
         self._urgent_slot = 0
         # The last slot that this process has applied without crashing. Only such slots may be stored, because a stored
-        # call that kills its process would also kill every restore (rule K9 in `rayrdma.storage.journal`).
+        # call that kills its process would also kill every restore (rule K9 in `rayrdma.framework.storage.journal`).
         self._applied_slot = 0
         self._journal_lock = threading.Lock()  # held by the thread that uses the journal; protects the attributes below
         self._last_write_was_fast = False
@@ -547,6 +547,6 @@ def _is_urgent(request: Request) -> bool:
     """Return whether a request must be stored before it is acknowledged, even if the actor sets ``flush_seconds``.
 
     That holds for requests whose results have effects outside the actor: message deliveries, moves out of a pool, and
-    fencing tokens (rule K8 in `rayrdma.storage.journal`).
+    fencing tokens (rule K8 in `rayrdma.framework.storage.journal`).
     """
     return isinstance(request, Command) and request.method.startswith(URGENT_METHODS)

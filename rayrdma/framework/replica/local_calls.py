@@ -11,17 +11,17 @@ import time
 from queue import Empty, SimpleQueue
 from typing import Any
 
-from rayrdma.actors.replicated.caller.sessions.blocking import FOLLOWER_READ_TIMEOUT_S
-from rayrdma.actors.replicated.replica.incarnation import Diverged
-from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
+from rayrdma.framework.caller.sessions.blocking import FOLLOWER_READ_TIMEOUT_S
+from rayrdma.framework.core.consensus.entries import Command, Open
+from rayrdma.framework.core.consensus.invariants import InvariantBroken
+from rayrdma.framework.core.consensus.serving import ReadCall
+from rayrdma.framework.core.consensus.sessions import AskAgain
+from rayrdma.framework.core.consensus.state import ExecutionLost
+from rayrdma.framework.replica.incarnation import Diverged
+from rayrdma.framework.replica.supervisor import ReplicaSupervisor
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.tasks import Task
-from rayrdma.replication.consensus.entries import Command, Open
-from rayrdma.replication.consensus.invariants import InvariantBroken
-from rayrdma.replication.consensus.serving import ReadCall
-from rayrdma.replication.consensus.sessions import AskAgain
-from rayrdma.replication.consensus.state import ExecutionLost
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.steady_clock import monotonic
 
 REMOTE_COMMIT_TIMEOUT_S = 0.2
 """How long a leader waits for memories on other nodes before its caller must retry. The leader may have been deposed.
@@ -92,7 +92,7 @@ class LocalCalls:
             return AskAgain()
         if incarnation.journaler is None:
             return response
-        # A response may be sent only once its batch is stored (rule K1 in `rayrdma.storage.journal`). Read the applied
+        # A response may be sent only once its batch is stored (rule K1 in `storage.journal`). Read the applied
         # slot only now, because earlier it might not have included this request.
         with supervisor.lock:
             applied = incarnation.replica.state.applied

@@ -5,28 +5,28 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 
-from rayrdma.actors.replicated.code.importer import (
+from rayrdma.framework.code.importer import (
     USER_PROCESS_MODULES,
     BundleImporter,
     Modules,
     make_class_loader,
     make_pool_class_loader,
 )
-from rayrdma.actors.replicated.common.cpu_wait import CpuWaitClock
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
-from rayrdma.actors.replicated.watch.guard import guard_copies
+from rayrdma.framework.common.cpu_wait import CpuWaitClock
+from rayrdma.framework.core.consensus.interface import NO_STATE, CodeUnavailable
+from rayrdma.framework.core.coroutines.machine import CoroutineMachine
+from rayrdma.framework.core.pools.markers import ExecutionMarkers
+from rayrdma.framework.core.pools.pool_machine import Pool
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.atomic import AtomicMachine
+from rayrdma.framework.core.state_machine.identity import identity_of
+from rayrdma.framework.spec.actor_spec import ActorSpec
+from rayrdma.framework.watch.guard import guard_copies
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.blobs.bundle import moved_into
-from rayrdma.replication.consensus.interface import NO_STATE, CodeUnavailable
-from rayrdma.replication.coroutines.machine import CoroutineMachine
-from rayrdma.replication.pools.markers import ExecutionMarkers
-from rayrdma.replication.pools.pool_machine import Pool
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.atomic import AtomicMachine
-from rayrdma.replication.state_machine.identity import identity_of
-from rayrdma.steady_clock import monotonic_ns
+from rayrdma.system.steady_clock import monotonic_ns
 from rayrdma.transports.blob_files import BlobFiles
+from rayrdma.transports.blobs.bundle import moved_into
 from rayrdma.version import FORMAT, VERSION
 
 

@@ -14,16 +14,16 @@ from contextlib import ExitStack
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from rayrdma.actors.process.live_process import WriteAll
-from rayrdma.actors.replicated.node.heartbeats import heartbeat_region
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.actors.replicated.node.membership import ReplicaId
-from rayrdma.actors.replicated.node.segments import VERBS_HEARTBEATS, VERBS_LOG
-from rayrdma.actors.replicated.node.transport import VERBS
+from rayrdma.framework.core.consensus.entries import LOG
+from rayrdma.framework.node.heartbeats import heartbeat_region
+from rayrdma.framework.node.log_directory import LogDirectory
+from rayrdma.framework.node.membership import ReplicaId
+from rayrdma.framework.node.segments import VERBS_HEARTBEATS, VERBS_LOG
+from rayrdma.framework.node.transport import VERBS
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import Region
-from rayrdma.replication.consensus.entries import LOG
+from rayrdma.system.process.live_process import WriteAll
 from rayrdma.transports.connection import Connection
 from rayrdma.transports.shm import ShmConnection
 from rayrdma.transports.tcp import TcpEnd

@@ -30,18 +30,18 @@ from ray.exceptions import (
     WorkerCrashedError,
 )
 
-from rayrdma.actors.ray_support.head_requests import call_with_lock
-from rayrdma.actors.ray_support.ray_private import actor_entry
-from rayrdma.actors.replicated.outside.answers import NotReady, pack_results
-from rayrdma.actors.replicated.outside.handles import durable_handle, read_record, real_handle
-from rayrdma.actors.replicated.replica.call_code import CallCode
-from rayrdma.actors.replicated.replica.call_settler import CallKey, CallSettler
-from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
+from rayrdma.framework.core.serde.pickling import dumps
+from rayrdma.framework.core.state_machine.outbox_records import Message, OutsideCall, Receipt, Receiver, failure_receipt
+from rayrdma.framework.outside.answers import NotReady, pack_results
+from rayrdma.framework.outside.handles import durable_handle, read_record, real_handle
+from rayrdma.framework.replica.call_code import CallCode
+from rayrdma.framework.replica.call_settler import CallKey, CallSettler
+from rayrdma.framework.replica.supervisor import ReplicaSupervisor
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.process_state import per_process
-from rayrdma.replication.serde.pickling import dumps
-from rayrdma.replication.state_machine.outbox_records import Message, OutsideCall, Receipt, Receiver, failure_receipt
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.ray_support.head_requests import call_with_lock
+from rayrdma.system.ray_support.ray_private import actor_entry
+from rayrdma.system.steady_clock import monotonic
 
 CANCEL_POLL_INTERVAL_S = 0.5
 CANCEL_GRACE_S = 5.0

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import re
 
-from rayrdma.actors.replicated.code.bundle import ClassCode
-from rayrdma.actors.replicated.code.shipped_modules import import_root
-from rayrdma.actors.replicated.spec.job_environment import JobEnvironment
+from rayrdma.framework.code.bundle import ClassCode
+from rayrdma.framework.code.shipped_modules import import_root
+from rayrdma.framework.spec.job_environment import JobEnvironment
 
 RAY_PACKAGES = "/runtime_resources/"
 """Occurs in the path of every file that Ray has unpacked for a job."""

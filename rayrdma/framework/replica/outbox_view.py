@@ -12,15 +12,15 @@ from functools import partial
 from itertools import chain
 from typing import TypeAlias
 
-from rayrdma.actors.ray_support.head_requests import call_with_lock
-from rayrdma.actors.replicated.replica.message_calls import MessageLauncher, deliver
-from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
+from rayrdma.framework.core.pools.pool_machine import Pool
+from rayrdma.framework.core.serde.values import load
+from rayrdma.framework.core.state_machine.outbox import Outbox
+from rayrdma.framework.core.state_machine.outbox_records import Message, Receipt, Receiver
+from rayrdma.framework.replica.message_calls import MessageLauncher, deliver
+from rayrdma.framework.replica.supervisor import ReplicaSupervisor
+from rayrdma.framework.spec.actor_spec import ActorSpec
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.pools.pool_machine import Pool
-from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.outbox import Outbox
-from rayrdma.replication.state_machine.outbox_records import Message, Receipt, Receiver
+from rayrdma.system.ray_support.head_requests import call_with_lock
 
 PendingWork: TypeAlias = tuple[Sequence[Receiver], float]
 """The receivers for which a sender has due messages, and the log time of its next timer in nanoseconds, or infinity."""

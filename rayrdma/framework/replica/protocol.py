@@ -14,38 +14,38 @@ from typing import Any, ClassVar, cast
 
 import msgspec
 
-from rayrdma.actors.process.live_process import LiveProcess, kill_this_process
-from rayrdma.actors.process.omega import is_process_running
-from rayrdma.actors.replicated.code.importer import USER_PROCESS_MODULES, Modules
-from rayrdma.actors.replicated.code.stray_threads import end_stray_threads
-from rayrdma.actors.replicated.common.forked_call import fork_call, fork_paused_call
-from rayrdma.actors.replicated.common.time_slices import TimeSlices
-from rayrdma.actors.replicated.node.membership import Membership
-from rayrdma.actors.replicated.node.segments import Segments
-from rayrdma.actors.replicated.replica.blob_carrier import BlobCarrier
-from rayrdma.actors.replicated.replica.election import StableOmega
-from rayrdma.actors.replicated.replica.forked_blobs import fork_with_blobs
-from rayrdma.actors.replicated.replica.journaler import Journaler
-from rayrdma.actors.replicated.replica.machine_factory import build_machine
-from rayrdma.actors.replicated.replica.memory_connections import MemoryConnections
-from rayrdma.actors.replicated.replica.watchdog import SharedMarkers
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
-from rayrdma.actors.replicated.spec.limits import LARGE_STATE_BYTES
-from rayrdma.actors.replicated.watch.hook import ProfileHook
+from rayrdma.framework.code.importer import USER_PROCESS_MODULES, Modules
+from rayrdma.framework.code.stray_threads import end_stray_threads
+from rayrdma.framework.common.forked_call import fork_call, fork_paused_call
+from rayrdma.framework.common.time_slices import TimeSlices
+from rayrdma.framework.core.consensus.interface import NO_STATE, CodeUnavailable, StateMachine
+from rayrdma.framework.core.consensus.log import Replica
+from rayrdma.framework.core.consensus.log_clock import LogClock
+from rayrdma.framework.core.consensus.serving import ClientRequest, Redirect, Response, Server
+from rayrdma.framework.core.consensus.state import ExecutionLost
+from rayrdma.framework.core.executor.auditor import Host
+from rayrdma.framework.core.executor.factory import create_sessions
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.verifier import Difference
+from rayrdma.framework.node.membership import Membership
+from rayrdma.framework.node.segments import Segments
+from rayrdma.framework.replica.blob_carrier import BlobCarrier
+from rayrdma.framework.replica.election import StableOmega
+from rayrdma.framework.replica.forked_blobs import fork_with_blobs
+from rayrdma.framework.replica.journaler import Journaler
+from rayrdma.framework.replica.machine_factory import build_machine
+from rayrdma.framework.replica.memory_connections import MemoryConnections
+from rayrdma.framework.replica.watchdog import SharedMarkers
+from rayrdma.framework.spec.actor_spec import ActorSpec
+from rayrdma.framework.spec.limits import LARGE_STATE_BYTES
+from rayrdma.framework.watch.hook import ProfileHook
 from rayrdma.model.cached import cached_property
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import MALFORMED_DATA_ERRORS, UNLIMITED_BYTES, Record, Region, Value
 from rayrdma.model.waits import Change, Watch
-from rayrdma.replication.consensus.interface import NO_STATE, CodeUnavailable, StateMachine
-from rayrdma.replication.consensus.log import Replica
-from rayrdma.replication.consensus.log_clock import LogClock
-from rayrdma.replication.consensus.serving import ClientRequest, Redirect, Response, Server
-from rayrdma.replication.consensus.state import ExecutionLost
-from rayrdma.replication.executor.auditor import Host
-from rayrdma.replication.executor.factory import create_sessions
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.verifier import Difference
-from rayrdma.steady_clock import monotonic, monotonic_ns
+from rayrdma.system.process.live_process import LiveProcess, kill_this_process
+from rayrdma.system.process.omega import is_process_running
+from rayrdma.system.steady_clock import monotonic, monotonic_ns
 from rayrdma.transports.blob_files import BlobFiles
 from rayrdma.transports.connection import Connection
 from rayrdma.transports.local_socket import LocalSocket

@@ -23,13 +23,13 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from rayrdma.actors.process.omega import RESTART_GRACE_STEPS
-from rayrdma.actors.replicated.node.heartbeats import EXECUTING
-from rayrdma.actors.replicated.replica.election import Candidacy, ClaimBoard, StableOmega
-from rayrdma.actors.replicated.replica.idle_heartbeats import ACTIVE_PERIOD_S
+from rayrdma.framework.node.heartbeats import EXECUTING
+from rayrdma.framework.replica.election import Candidacy, ClaimBoard, StableOmega
+from rayrdma.framework.replica.idle_heartbeats import ACTIVE_PERIOD_S
 from rayrdma.model.outcomes import NAK
 from rayrdma.model.quorums import majority
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.process.omega import RESTART_GRACE_STEPS
+from rayrdma.system.steady_clock import monotonic
 from rayrdma.transports.connection import PENDING, Connection
 
 MAX_RESPONSE_STEPS = 5

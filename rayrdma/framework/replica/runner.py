@@ -16,22 +16,22 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from rayrdma.actors.replicated.code.importer import USER_PROCESS_MODULES, Modules
-from rayrdma.actors.replicated.node.heartbeats import Priority
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.actors.replicated.node.membership import ReplicaId
-from rayrdma.actors.replicated.replica.call_code import CallCode
-from rayrdma.actors.replicated.replica.call_launcher import CallLauncher
-from rayrdma.actors.replicated.replica.directory_protocol import Directory, Dispatcher
-from rayrdma.actors.replicated.replica.election import HANDOVER_S
-from rayrdma.actors.replicated.replica.incarnation import Incarnation, Interrupted
-from rayrdma.actors.replicated.replica.local_calls import LocalCalls
-from rayrdma.actors.replicated.replica.outbox_view import OutboxView
-from rayrdma.actors.replicated.replica.status_reporter import StatusReporter
-from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
-from rayrdma.replication.serde.finalizers import finalizers_of
-from rayrdma.replication.state_machine.outbox_records import Receiver
+from rayrdma.framework.code.importer import USER_PROCESS_MODULES, Modules
+from rayrdma.framework.core.serde.finalizers import finalizers_of
+from rayrdma.framework.core.state_machine.outbox_records import Receiver
+from rayrdma.framework.node.heartbeats import Priority
+from rayrdma.framework.node.log_directory import LogDirectory
+from rayrdma.framework.node.membership import ReplicaId
+from rayrdma.framework.replica.call_code import CallCode
+from rayrdma.framework.replica.call_launcher import CallLauncher
+from rayrdma.framework.replica.directory_protocol import Directory, Dispatcher
+from rayrdma.framework.replica.election import HANDOVER_S
+from rayrdma.framework.replica.incarnation import Incarnation, Interrupted
+from rayrdma.framework.replica.local_calls import LocalCalls
+from rayrdma.framework.replica.outbox_view import OutboxView
+from rayrdma.framework.replica.status_reporter import StatusReporter
+from rayrdma.framework.replica.supervisor import ReplicaSupervisor
+from rayrdma.framework.spec.actor_spec import ActorSpec
 
 
 class LocalReplica:

@@ -19,23 +19,23 @@ from types import FrameType
 
 from msgspec.structs import replace
 
-from rayrdma.actors.replicated.code.bundle import ClassCode, read_code
-from rayrdma.actors.replicated.spec.status import ALL_MEMBERS, MailStatus, MemberStatus, PoolStatus, TaskStatus
-from rayrdma.actors.replicated.watch.hook import ProfileHook
-from rayrdma.replication.carry_over.older_code import frames_in, older_version
-from rayrdma.replication.consensus.interface import NO_STATE
-from rayrdma.replication.consensus.state import ReplicaState
-from rayrdma.replication.coroutines.event_loop.tasks import Task
-from rayrdma.replication.coroutines.frames.layout import code_of
-from rayrdma.replication.coroutines.machine import CoroutineMachine
-from rayrdma.replication.pools.pool_machine import Pool
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.events import HOOKED_CALLER
-from rayrdma.replication.state_machine.outbox import MAX_RECENT_FAILURES, Outbox
-from rayrdma.replication.state_machine.outbox_records import Receiver
+from rayrdma.framework.code.bundle import ClassCode, read_code
+from rayrdma.framework.core.carry_over.older_code import frames_in, older_version
+from rayrdma.framework.core.consensus.interface import NO_STATE
+from rayrdma.framework.core.consensus.state import ReplicaState
+from rayrdma.framework.core.coroutines.event_loop.tasks import Task
+from rayrdma.framework.core.coroutines.frames.layout import code_of
+from rayrdma.framework.core.coroutines.machine import CoroutineMachine
+from rayrdma.framework.core.pools.pool_machine import Pool
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.events import HOOKED_CALLER
+from rayrdma.framework.core.state_machine.outbox import MAX_RECENT_FAILURES, Outbox
+from rayrdma.framework.core.state_machine.outbox_records import Receiver
+from rayrdma.framework.spec.status import ALL_MEMBERS, MailStatus, MemberStatus, PoolStatus, TaskStatus
+from rayrdma.framework.watch.hook import ProfileHook
 
 REPLICATION_SOURCE = Path(inspect.getfile(ActorMachine)).parents[1]
-"""The source directory of `rayrdma.replication`."""
+"""The source directory of `rayrdma.framework.core`."""
 MAX_LISTED_RECEIVERS = 10
 """The maximum number of message receivers that a status lists."""
 DeliveryErrorLookup = Callable[[str, Receiver], str]

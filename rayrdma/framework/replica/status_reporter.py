@@ -13,8 +13,14 @@ import time
 import weakref
 from typing import NamedTuple
 
-from rayrdma.actors.replicated.common import background_failures
-from rayrdma.actors.replicated.replica.status_parts import (
+from rayrdma.framework.common import background_failures
+from rayrdma.framework.core.consensus.interface import BackgroundCall
+from rayrdma.framework.core.consensus.sessions import Sessions
+from rayrdma.framework.core.executor.follower import Follower
+from rayrdma.framework.core.inspection.records import CallInfo
+from rayrdma.framework.core.pools.pool_machine import Pool
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.replica.status_parts import (
     DeliveryErrorLookup,
     code_version,
     describe_running_method,
@@ -23,16 +29,10 @@ from rayrdma.actors.replicated.replica.status_parts import (
     task_status,
     with_older_calls,
 )
-from rayrdma.actors.replicated.replica.status_stuck import STUCK_JOB, blocked_calls, describe_stuck_work
-from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
-from rayrdma.actors.replicated.spec.status import ALL_MEMBERS, NOT_PARTICIPATING, Failure, ReplicaStatus, local_failures
-from rayrdma.replication.consensus.interface import BackgroundCall
-from rayrdma.replication.consensus.sessions import Sessions
-from rayrdma.replication.executor.follower import Follower
-from rayrdma.replication.inspection.records import CallInfo
-from rayrdma.replication.pools.pool_machine import Pool
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.steady_clock import monotonic
+from rayrdma.framework.replica.status_stuck import STUCK_JOB, blocked_calls, describe_stuck_work
+from rayrdma.framework.replica.supervisor import ReplicaSupervisor
+from rayrdma.framework.spec.status import ALL_MEMBERS, NOT_PARTICIPATING, Failure, ReplicaStatus, local_failures
+from rayrdma.system.steady_clock import monotonic
 
 MAX_LEADER_MEASURED_BYTES = 1 << 20
 """A leader measures its state only if it is smaller than this, because callers wait while the state is pickled."""

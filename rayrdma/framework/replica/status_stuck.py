@@ -6,12 +6,12 @@ it.
 
 from __future__ import annotations
 
-from rayrdma.actors.replicated.replica.status_parts import describe_running_method, running_method
-from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
-from rayrdma.replication.coroutines.machine import CoroutineMachine
-from rayrdma.replication.coroutines.scheduler import Scheduler
-from rayrdma.replication.inspection.calls import list_while_blocked
-from rayrdma.replication.inspection.records import CallInfo
+from rayrdma.framework.core.coroutines.machine import CoroutineMachine
+from rayrdma.framework.core.coroutines.scheduler import Scheduler
+from rayrdma.framework.core.inspection.calls import list_while_blocked
+from rayrdma.framework.core.inspection.records import CallInfo
+from rayrdma.framework.replica.status_parts import describe_running_method, running_method
+from rayrdma.framework.replica.supervisor import ReplicaSupervisor
 
 STUCK_AFTER_S = 5.0
 """Work counts as stuck once it has waited this long. That is also when `list_calls` stops waiting, by default."""

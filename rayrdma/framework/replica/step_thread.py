@@ -16,15 +16,15 @@ from concurrent.futures import ThreadPoolExecutor
 from contextvars import Context
 from typing import Any
 
-from rayrdma.actors.replicated.outside.step_context import BLOCKED_ACTOR, BlockedActor
-from rayrdma.actors.replicated.replica.call_code import CallCode
-from rayrdma.actors.replicated.steps.answers import pack_error, pack_result
-from rayrdma.actors.replicated.steps.functions import StepFunctions
-from rayrdma.actors.replicated.steps.step import Step
-from rayrdma.replication.blobs.blob import NewBlob
-from rayrdma.replication.serde.finalizers import finalizers_of
-from rayrdma.replication.serde.values import load_received
-from rayrdma.steady_clock import monotonic
+from rayrdma.framework.core.serde.finalizers import finalizers_of
+from rayrdma.framework.core.serde.values import load_received
+from rayrdma.framework.outside.step_context import BLOCKED_ACTOR, BlockedActor
+from rayrdma.framework.replica.call_code import CallCode
+from rayrdma.framework.steps.answers import pack_error, pack_result
+from rayrdma.framework.steps.functions import StepFunctions
+from rayrdma.framework.steps.step import Step
+from rayrdma.system.steady_clock import monotonic
+from rayrdma.transports.blobs.blob import NewBlob
 
 logger = logging.getLogger(__name__)
 

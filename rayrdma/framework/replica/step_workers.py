@@ -26,20 +26,20 @@ from typing import Any, NamedTuple
 import ray
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from rayrdma.actors.ray_support.head_requests import HeadAnswers, NeedsHead
-from rayrdma.actors.ray_support.nodes import this_node_id
-from rayrdma.actors.replicated.common.scheduler import NEVER, Job
-from rayrdma.actors.replicated.outside.answers import failure
-from rayrdma.actors.replicated.outside.options import Variables, environment_option
-from rayrdma.actors.replicated.replica.abandoned_steps import AbandonedSteps
-from rayrdma.actors.replicated.replica.call_code import CallCode
-from rayrdma.actors.replicated.replica.call_settler import CallKey, CallSettler, Flight
-from rayrdma.actors.replicated.replica.head_waits import HeadQueue
-from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
-from rayrdma.actors.replicated.steps.worker import MAX_RUNNING_STEPS, StepCall, StepWorkerActor
+from rayrdma.framework.common.scheduler import NEVER, Job
+from rayrdma.framework.core.state_machine.outbox_records import STEP_PREFIX, OutsideCall
+from rayrdma.framework.outside.answers import failure
+from rayrdma.framework.outside.options import Variables, environment_option
+from rayrdma.framework.replica.abandoned_steps import AbandonedSteps
+from rayrdma.framework.replica.call_code import CallCode
+from rayrdma.framework.replica.call_settler import CallKey, CallSettler, Flight
+from rayrdma.framework.replica.head_waits import HeadQueue
+from rayrdma.framework.replica.supervisor import ReplicaSupervisor
+from rayrdma.framework.steps.worker import MAX_RUNNING_STEPS, StepCall, StepWorkerActor
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.state_machine.outbox_records import STEP_PREFIX, OutsideCall
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.ray_support.head_requests import HeadAnswers, NeedsHead
+from rayrdma.system.ray_support.nodes import this_node_id
+from rayrdma.system.steady_clock import monotonic
 
 MAX_LOST_WORKERS = 3
 """A step fails once it has lost this many workers alone."""

@@ -26,42 +26,42 @@ from functools import partial
 from queue import Empty, SimpleQueue
 from typing import TypeVar
 
-from rayrdma.actors.replicated.code.importer import USER_PROCESS_MODULES, Modules
-from rayrdma.actors.replicated.common import background_failures
-from rayrdma.actors.replicated.common.core_sharing import CoreSharing
-from rayrdma.actors.replicated.common.fork_hooks import forks
-from rayrdma.actors.replicated.common.spin import BusyWait
-from rayrdma.actors.replicated.node.heartbeats import Priority
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.actors.replicated.node.membership import ReplicaId
-from rayrdma.actors.replicated.persistence.ownership import encode_stored_snapshot
-from rayrdma.actors.replicated.replica.election import Candidacy
-from rayrdma.actors.replicated.replica.follower_reports import FollowerReports
-from rayrdma.actors.replicated.replica.incarnation import (
+from rayrdma.framework.code.importer import USER_PROCESS_MODULES, Modules
+from rayrdma.framework.common import background_failures
+from rayrdma.framework.common.core_sharing import CoreSharing
+from rayrdma.framework.common.fork_hooks import forks
+from rayrdma.framework.common.spin import BusyWait
+from rayrdma.framework.core.consensus.interface import BackgroundCall, CodeUnavailable
+from rayrdma.framework.core.consensus.invariants import InvariantBroken
+from rayrdma.framework.core.consensus.state import ExecutionLost, ReplicaState
+from rayrdma.framework.core.executor.follower import Report
+from rayrdma.framework.core.pools.pool_machine import Pool
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.execution import Launcher
+from rayrdma.framework.core.state_machine.verifier import Difference
+from rayrdma.framework.node.heartbeats import Priority
+from rayrdma.framework.node.log_directory import LogDirectory
+from rayrdma.framework.node.membership import ReplicaId
+from rayrdma.framework.persistence.ownership import encode_stored_snapshot
+from rayrdma.framework.replica.election import Candidacy
+from rayrdma.framework.replica.follower_reports import FollowerReports
+from rayrdma.framework.replica.incarnation import (
     Diverged,
     Incarnation,
     Interrupted,
 )
-from rayrdma.actors.replicated.replica.journaler import Journaler
-from rayrdma.actors.replicated.replica.machine_factory import build_machine
-from rayrdma.actors.replicated.replica.poll_interval import (
+from rayrdma.framework.replica.journaler import Journaler
+from rayrdma.framework.replica.machine_factory import build_machine
+from rayrdma.framework.replica.poll_interval import (
     MIN_FOLLOWER_POLL_S,
     NEW_LEADER_PERIOD_S,
     NEW_LEADER_POLL_S,
     next_poll_interval,
 )
-from rayrdma.actors.replicated.replica.protocol import on_main_thread
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, Storage
+from rayrdma.framework.replica.protocol import on_main_thread
+from rayrdma.framework.spec.actor_spec import ActorSpec, Storage
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.consensus.interface import BackgroundCall, CodeUnavailable
-from rayrdma.replication.consensus.invariants import InvariantBroken
-from rayrdma.replication.consensus.state import ExecutionLost, ReplicaState
-from rayrdma.replication.executor.follower import Report
-from rayrdma.replication.pools.pool_machine import Pool
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.execution import Launcher
-from rayrdma.replication.state_machine.verifier import Difference
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.steady_clock import monotonic
 from rayrdma.transports.local_socket import LocalSocket
 
 T = TypeVar("T")

@@ -27,10 +27,11 @@ from collections.abc import Callable
 from pathlib import Path
 from zlib import crc32
 
-from rayrdma.actors.process.omega import is_process_running
-from rayrdma.actors.replicated.common.cpu_wait import CpuWaitClock
-from rayrdma.actors.replicated.common.scheduler import NEVER, Job
-from rayrdma.actors.replicated.node.markers import (
+from rayrdma.framework.common.cpu_wait import CpuWaitClock
+from rayrdma.framework.common.scheduler import NEVER, Job
+from rayrdma.framework.core.coroutines.blame import Verdict
+from rayrdma.framework.core.pools.markers import ExecutionMarkers
+from rayrdma.framework.node.markers import (
     CALL_LAYOUT,
     CLEANUP,
     MARKER_LAYOUT,
@@ -52,9 +53,8 @@ from rayrdma.actors.replicated.node.markers import (
     task_key,
 )
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.coroutines.blame import Verdict
-from rayrdma.replication.pools.markers import ExecutionMarkers
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.process.omega import is_process_running
+from rayrdma.system.steady_clock import monotonic
 
 SINGLE_NODE_CHECK_INTERVAL_S = 0.1
 """The interval between two checks by the watchdog of a single-node pool."""

@@ -1,6 +1,6 @@
 """One attempt to deliver a route's messages. A *route* is a pair of a sender and a receiver.
 
-`Delivery` wraps the protocol in ``replication/state_machine/delivery_attempt.py``: it addresses the commands, and
+`Delivery` wraps the protocol in ``core/state_machine/delivery_attempt.py``: it addresses the commands, and
 interprets their results and errors. A `DeliveryBatch` sends the commands.
 
 Threads and locks: one thread at a time uses a delivery. Lanes pass it from thread to thread.
@@ -16,18 +16,13 @@ from typing import Any, TypeAlias
 import msgspec
 from msgspec.structs import replace
 
-from rayrdma.actors.replicated.replica.message_calls import Undelivered
-from rayrdma.actors.replicated.replica.outbox_view import OutboxView
-from rayrdma.actors.replicated.services.destinations import Address, Destination, Request
-from rayrdma.actors.replicated.spec.limits import NO_LIMIT, shape_for
-from rayrdma.model.errors import EnvironmentProblem, UsageError
-from rayrdma.replication.consensus.interface import REFUSE, StateTooLarge
-from rayrdma.replication.coroutines.protocol import StateNotCopyable
-from rayrdma.replication.executor.commands import ACTING_MESSAGE
-from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.serde.calls import MISSING_CODE_ERRORS, may_import, pack, pack_exception
-from rayrdma.replication.state_machine.delivery_attempt import Outcome, attempt_commands
-from rayrdma.replication.state_machine.outbox_records import (
+from rayrdma.framework.core.consensus.interface import REFUSE, StateTooLarge
+from rayrdma.framework.core.coroutines.protocol import StateNotCopyable
+from rayrdma.framework.core.executor.commands import ACTING_MESSAGE
+from rayrdma.framework.core.pools.member_table import NotHere
+from rayrdma.framework.core.serde.calls import MISSING_CODE_ERRORS, may_import, pack, pack_exception
+from rayrdma.framework.core.state_machine.delivery_attempt import Outcome, attempt_commands
+from rayrdma.framework.core.state_machine.outbox_records import (
     ITSELF,
     WITHDRAW,
     Collect,
@@ -38,7 +33,12 @@ from rayrdma.replication.state_machine.outbox_records import (
     Receiver,
     failure_receipt,
 )
-from rayrdma.steady_clock import monotonic
+from rayrdma.framework.replica.message_calls import Undelivered
+from rayrdma.framework.replica.outbox_view import OutboxView
+from rayrdma.framework.services.destinations import Address, Destination, Request
+from rayrdma.framework.spec.limits import NO_LIMIT, shape_for
+from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.system.steady_clock import monotonic
 
 ROUTE_TIME_SLICE_S = 1.0
 """How long a route with a continuous backlog keeps its place in a batch before it yields to other routes."""

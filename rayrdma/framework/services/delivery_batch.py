@@ -15,11 +15,11 @@ from typing import Any
 
 from ray.exceptions import GetTimeoutError
 
-from rayrdma.actors.replicated.replica.message_calls import Undelivered
-from rayrdma.actors.replicated.services.delivery import Delivery
-from rayrdma.actors.replicated.services.destinations import Request, send_together
-from rayrdma.replication.state_machine.outbox_records import Collect, FallDue, Forget, Receive
-from rayrdma.steady_clock import monotonic
+from rayrdma.framework.core.state_machine.outbox_records import Collect, FallDue, Forget, Receive
+from rayrdma.framework.replica.message_calls import Undelivered
+from rayrdma.framework.services.delivery import Delivery
+from rayrdma.framework.services.destinations import Request, send_together
+from rayrdma.system.steady_clock import monotonic
 
 MAX_BATCH_ROUTES = 128
 """The maximum number of deliveries in a batch, and so of the commands for which a log's other callers may wait."""

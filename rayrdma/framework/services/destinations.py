@@ -12,17 +12,17 @@ from typing import Any, NamedTuple, TypeAlias
 
 from ray.exceptions import GetTimeoutError
 
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
-from rayrdma.actors.replicated.caller.sessions.blocking import result
-from rayrdma.actors.replicated.caller.sessions.session_pool import SessionPool
-from rayrdma.actors.replicated.node.errors import ActorStopped, unstored_advice
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
+from rayrdma.framework.caller.refs.actor_ref import ActorRef
+from rayrdma.framework.caller.sessions.blocking import result
+from rayrdma.framework.caller.sessions.session_pool import SessionPool
+from rayrdma.framework.core.consensus.interface import CLASS_VERSION
+from rayrdma.framework.core.serde.calls import NO_ARGUMENTS, pack
+from rayrdma.framework.core.state_machine.outbox_records import ITSELF, OUTBOX_PREFIX, OutboxCommand, Receiver
+from rayrdma.framework.node.errors import ActorStopped, unstored_advice
+from rayrdma.framework.spec.actor_spec import ActorSpec
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.interface import CLASS_VERSION
-from rayrdma.replication.serde.calls import NO_ARGUMENTS, pack
-from rayrdma.replication.state_machine.outbox_records import ITSELF, OUTBOX_PREFIX, OutboxCommand, Receiver
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.steady_clock import monotonic
 
 DELIVERY_CALL_TIMEOUT_S = 5.0
 """The timeout of each request to a log. A route that waits longer also shows up in the actor's status."""

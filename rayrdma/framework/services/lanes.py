@@ -11,9 +11,9 @@ from collections import deque
 from collections.abc import Callable, Hashable, Iterable
 from typing import Generic, TypeVar
 
-from rayrdma.actors.replicated.common import background_failures
-from rayrdma.actors.replicated.common.scheduler import Job
-from rayrdma.steady_clock import monotonic
+from rayrdma.framework.common import background_failures
+from rayrdma.framework.common.scheduler import Job
+from rayrdma.system.steady_clock import monotonic
 
 T = TypeVar("T")
 

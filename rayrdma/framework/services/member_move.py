@@ -22,32 +22,32 @@ import cloudpickle
 import msgspec
 from ray.exceptions import ActorDiedError
 
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
-from rayrdma.actors.replicated.caller.refs.gateway_selector import find_gateways
-from rayrdma.actors.replicated.caller.refs.pooled_ref import PoolRef
-from rayrdma.actors.replicated.code.bundle import read_code
-from rayrdma.actors.replicated.common.subprocess_call import call_in_subprocess
-from rayrdma.actors.replicated.hosting.creation import create_actor
-from rayrdma.actors.replicated.node.errors import ActorStopped
-from rayrdma.actors.replicated.persistence.interrupted_moves import was_stopped
-from rayrdma.actors.replicated.persistence.pool_replay import (
-    export_as_stand_alone,
-    is_stored,
-    read_export,
-    stand_alone_settings,
-)
-from rayrdma.actors.replicated.persistence.records import Description, Snapshot
-from rayrdma.actors.replicated.replica.directory_protocol import Directory
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, OwnedElsewhere
-from rayrdma.actors.replicated.spec.names import NAMESPACE_SEPARATOR, full_name
-from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.pools.pool_machine import (
+from rayrdma.framework.caller.refs.actor_ref import ActorRef
+from rayrdma.framework.caller.refs.gateway_selector import find_gateways
+from rayrdma.framework.caller.refs.pooled_ref import PoolRef
+from rayrdma.framework.code.bundle import read_code
+from rayrdma.framework.common.subprocess_call import call_in_subprocess
+from rayrdma.framework.core.pools.member_table import NotHere
+from rayrdma.framework.core.pools.pool_machine import (
     EXPORT_MEMBER,
     FINISH_MOVE,
     LOCATE_MEMBER,
     START_MOVE,
 )
+from rayrdma.framework.hosting.creation import create_actor
+from rayrdma.framework.node.errors import ActorStopped
+from rayrdma.framework.persistence.interrupted_moves import was_stopped
+from rayrdma.framework.persistence.pool_replay import (
+    export_as_stand_alone,
+    is_stored,
+    read_export,
+    stand_alone_settings,
+)
+from rayrdma.framework.persistence.records import Description, Snapshot
+from rayrdma.framework.replica.directory_protocol import Directory
+from rayrdma.framework.spec.actor_spec import ActorSpec, OwnedElsewhere
+from rayrdma.framework.spec.names import NAMESPACE_SEPARATOR, full_name
+from rayrdma.model.errors import EnvironmentProblem
 
 MOVE_RETRIES, RETRY_DELAY_S = 2, 1.0
 """How often, and after what delay, a move that a crash has interrupted is repeated before callers get an error."""

@@ -1,6 +1,6 @@
 """Delivers an actor's messages to their receivers and fires its timers, while the local replica is the leader.
 
-``replication/state_machine/outbox.py`` defines the outbox, and ``delivery_attempt.py`` beside it the delivery protocol.
+``core/state_machine/outbox.py`` defines the outbox, and ``delivery_attempt.py`` beside it the delivery protocol.
 A *route* is a pair of a sender and a receiver. A route has at most one `Delivery` at a time, with these steps:
 
 1. The dispatcher polls the outboxes that have changed, and creates a delivery for each route that is due.
@@ -20,19 +20,21 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from typing import NamedTuple
 
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
-from rayrdma.actors.replicated.caller.sessions.session_pool import SessionPool
-from rayrdma.actors.replicated.common import background_failures
-from rayrdma.actors.replicated.common.deadlines import Deadlines
-from rayrdma.actors.replicated.common.scheduler import Job
-from rayrdma.actors.replicated.node.dialing import LocalDialer
-from rayrdma.actors.replicated.node.errors import ActorStopped
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.actors.replicated.replica.local_calls import LocalCalls
-from rayrdma.actors.replicated.replica.outbox_view import OutboxView
-from rayrdma.actors.replicated.services.delivery import ROUTE_TIME_SLICE_S, Delivery, Route
-from rayrdma.actors.replicated.services.delivery_batch import MAX_BATCH_ROUTES, DeliveryBatch
-from rayrdma.actors.replicated.services.destinations import (
+from rayrdma.framework.caller.refs.actor_ref import ActorRef
+from rayrdma.framework.caller.sessions.session_pool import SessionPool
+from rayrdma.framework.common import background_failures
+from rayrdma.framework.common.deadlines import Deadlines
+from rayrdma.framework.common.scheduler import Job
+from rayrdma.framework.core.pools.member_table import NotHere
+from rayrdma.framework.core.state_machine.outbox_records import ITSELF, FallDue, Receiver
+from rayrdma.framework.node.dialing import LocalDialer
+from rayrdma.framework.node.errors import ActorStopped
+from rayrdma.framework.node.log_directory import LogDirectory
+from rayrdma.framework.replica.local_calls import LocalCalls
+from rayrdma.framework.replica.outbox_view import OutboxView
+from rayrdma.framework.services.delivery import ROUTE_TIME_SLICE_S, Delivery, Route
+from rayrdma.framework.services.delivery_batch import MAX_BATCH_ROUTES, DeliveryBatch
+from rayrdma.framework.services.destinations import (
     DELIVERY_CALL_TIMEOUT_S,
     Destination,
     ReceiverCache,
@@ -41,11 +43,9 @@ from rayrdma.actors.replicated.services.destinations import (
     local_destination,
     send_together,
 )
-from rayrdma.actors.replicated.services.lanes import Lane, Lanes
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
-from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.state_machine.outbox_records import ITSELF, FallDue, Receiver
-from rayrdma.steady_clock import monotonic
+from rayrdma.framework.services.lanes import Lane, Lanes
+from rayrdma.framework.spec.actor_spec import ActorSpec
+from rayrdma.system.steady_clock import monotonic
 
 MAX_DELIVERY_THREADS = 32
 """The maximum number of other logs, Ray tasks and Ray actors to which messages are delivered concurrently."""

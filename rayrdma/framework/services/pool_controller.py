@@ -15,22 +15,13 @@ from collections.abc import Callable
 import msgspec
 from ray.exceptions import RayError
 
-from rayrdma.actors.ray_support.memory_monitor import free_ram_bytes
-from rayrdma.actors.ray_support.nodes import actor_names
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
-from rayrdma.actors.replicated.caller.refs.pooled_ref import pool_of
-from rayrdma.actors.replicated.common import background_failures
-from rayrdma.actors.replicated.common.scheduler import NEVER, Job
-from rayrdma.actors.replicated.node.errors import ActorStopped, MajorityLost
-from rayrdma.actors.replicated.persistence.pool_replay import read_export
-from rayrdma.actors.replicated.replica.directory_protocol import Directory
-from rayrdma.actors.replicated.services.member_move import move_out
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
-from rayrdma.actors.replicated.spec.lost_names import forget_name
-from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
-from rayrdma.replication.executor.member_checks import TOO_LARGE_REASON
-from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.pools.pool_machine import (
+from rayrdma.framework.caller.refs.actor_ref import ActorRef
+from rayrdma.framework.caller.refs.pooled_ref import pool_of
+from rayrdma.framework.common import background_failures
+from rayrdma.framework.common.scheduler import NEVER, Job
+from rayrdma.framework.core.executor.member_checks import TOO_LARGE_REASON
+from rayrdma.framework.core.pools.member_table import NotHere
+from rayrdma.framework.core.pools.pool_machine import (
     CLOSE_POOL,
     EXPORT_MEMBER,
     FIND_MEMBER,
@@ -41,8 +32,17 @@ from rayrdma.replication.pools.pool_machine import (
     REPORT_MOVE_ERROR,
     Chores,
 )
-from rayrdma.steady_clock import monotonic
-from rayrdma.storage.journal import Moved
+from rayrdma.framework.node.errors import ActorStopped, MajorityLost
+from rayrdma.framework.persistence.pool_replay import read_export
+from rayrdma.framework.replica.directory_protocol import Directory
+from rayrdma.framework.services.member_move import move_out
+from rayrdma.framework.spec.actor_spec import ActorSpec
+from rayrdma.framework.spec.lost_names import forget_name
+from rayrdma.framework.storage.journal import Moved
+from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
+from rayrdma.system.ray_support.memory_monitor import free_ram_bytes
+from rayrdma.system.ray_support.nodes import actor_names
+from rayrdma.system.steady_clock import monotonic
 
 MAINTENANCE_INTERVAL_S = 0.25
 """The interval between the controller's maintenance rounds."""

@@ -10,27 +10,34 @@ from typing import Any
 
 import msgspec
 
-from rayrdma.actors.replicated.code.bundle import NO_CODE, ClassCode, read_code
-from rayrdma.actors.replicated.code.class_inspection import GENERATOR, PROPERTY, Returns
-from rayrdma.actors.replicated.node.transport import AUTO, VERBS
-from rayrdma.actors.replicated.spec.arguments import pack_checked_arguments
-from rayrdma.actors.replicated.spec.job_environment import NO_ENVIRONMENT, JobEnvironment
-from rayrdma.actors.replicated.spec.settings import NO_RAY_SETTINGS, POOL_KIND, RaySettings, Settings, is_primitive_kind
-from rayrdma.clusters.needs import ANY, Needs
+from rayrdma.framework.code.bundle import NO_CODE, ClassCode, read_code
+from rayrdma.framework.code.class_inspection import GENERATOR, PROPERTY, Returns
+from rayrdma.framework.core.consensus.entries import LogShape
+from rayrdma.framework.core.consensus.interface import (
+    ACCEPT_STATE,
+    CLASS_VERSION,
+    SHOW_CALLS,
+    SHOW_STATE,
+    TICK,
+    UPGRADE,
+)
+from rayrdma.framework.core.pools.pool_machine import POOL_READS, MemberFacts
+from rayrdma.framework.core.serde.calls import NO_ARGUMENTS
+from rayrdma.framework.core.serde.references import noting_pending
+from rayrdma.framework.core.serde.values import MSGPACK_TYPES, dump
+from rayrdma.framework.core.state_machine.context import forbid_call_in_method
+from rayrdma.framework.core.state_machine.methods import RAY_METHODS
+from rayrdma.framework.core.state_machine.outbox_records import OUTBOX_PREFIX, Receiver
+from rayrdma.framework.earlier.added_fields import hashed_without
+from rayrdma.framework.node.transport import AUTO, VERBS
+from rayrdma.framework.spec.arguments import pack_checked_arguments
+from rayrdma.framework.spec.job_environment import NO_ENVIRONMENT, JobEnvironment
+from rayrdma.framework.spec.settings import NO_RAY_SETTINGS, POOL_KIND, RaySettings, Settings, is_primitive_kind
+from rayrdma.framework.storage.paths import display_path, sibling_actor_path, storage_path_of
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import Region
-from rayrdma.replication.blobs.blob import NewBlob, blob_in_heap
-from rayrdma.replication.consensus.entries import LogShape
-from rayrdma.replication.consensus.interface import ACCEPT_STATE, CLASS_VERSION, SHOW_CALLS, SHOW_STATE, TICK, UPGRADE
-from rayrdma.replication.pools.pool_machine import POOL_READS, MemberFacts
-from rayrdma.replication.serde.added_fields import hashed_without
-from rayrdma.replication.serde.calls import NO_ARGUMENTS
-from rayrdma.replication.serde.references import noting_pending
-from rayrdma.replication.serde.values import MSGPACK_TYPES, dump
-from rayrdma.replication.state_machine.context import forbid_call_in_method
-from rayrdma.replication.state_machine.methods import RAY_METHODS
-from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, Receiver
-from rayrdma.storage.paths import display_path, sibling_actor_path, storage_path_of
+from rayrdma.system.needs import ANY, Needs
+from rayrdma.transports.blobs.blob import NewBlob, blob_in_heap
 from rayrdma.version import FORMAT, VERSION
 
 BUILT_IN_READS = CLASS_VERSION, SHOW_STATE, SHOW_CALLS

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from rayrdma.actors.replicated.outside import handles as handles  # registers the reducers of Ray's objects
-from rayrdma.replication.blobs.blob import NewBlob
-from rayrdma.replication.serde.calls import NO_ARGUMENTS, pack
-from rayrdma.replication.state_machine.context import forbid_call_in_method
+from rayrdma.framework.core.serde.calls import NO_ARGUMENTS, pack
+from rayrdma.framework.core.state_machine.context import forbid_call_in_method
+from rayrdma.framework.outside import handles as handles  # registers the reducers of Ray's objects
+from rayrdma.transports.blobs.blob import NewBlob
 
 
 def pack_checked_arguments(args: Sequence[Any], kwargs: Mapping[str, Any], new_blob: NewBlob | None = None) -> bytes:

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from enum import StrEnum
 from typing import NamedTuple
 
-from rayrdma.actors.replicated.spec.status import NOT_PARTICIPATING, Status
-from rayrdma.replication.executor.commands import describe_copying
+from rayrdma.framework.core.executor.commands import describe_copying
+from rayrdma.framework.spec.status import NOT_PARTICIPATING, Status
 
 
 class Health(StrEnum):

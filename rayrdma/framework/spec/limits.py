@@ -8,10 +8,10 @@ from sys import getallocatedblocks
 
 from msgspec.structs import replace
 
-from rayrdma.actors.ray_support.memory_monitor import free_ram_bytes
-from rayrdma.clusters.capacity import private_bytes
+from rayrdma.framework.core.consensus.entries import LogShape
 from rayrdma.model.regions import UNLIMITED_BYTES
-from rayrdma.replication.consensus.entries import LogShape
+from rayrdma.system.capacity import private_bytes
+from rayrdma.system.ray_support.memory_monitor import free_ram_bytes
 from rayrdma.transports import SHARED_MEMORY
 from rayrdma.transports.shared_space import space_in
 from rayrdma.transports.verbs.here import lockable_bytes

@@ -14,9 +14,9 @@ from __future__ import annotations
 import msgspec
 from ray.experimental.internal_kv import _internal_kv_del, _internal_kv_get, _internal_kv_put
 
-from rayrdma.actors.ray_support.nodes import NAMESPACE
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, Storage
+from rayrdma.framework.spec.actor_spec import ActorSpec, Storage
 from rayrdma.model.regions import ENCODE, Record
+from rayrdma.system.ray_support.nodes import NAMESPACE
 
 
 class NameRecord(Record, frozen=True):

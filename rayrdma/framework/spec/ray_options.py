@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from rayrdma.actors.replicated.spec.settings import Settings
+from rayrdma.framework.spec.settings import Settings
 from rayrdma.model.errors import UsageError
 
 WITHOUT_EFFECT = frozenset(

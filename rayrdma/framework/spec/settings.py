@@ -6,8 +6,8 @@ import json
 
 from msgspec.structs import replace
 
+from rayrdma.framework.earlier.added_fields import hashed_without
 from rayrdma.model.regions import Record
-from rayrdma.replication.serde.added_fields import hashed_without
 
 POOL_KIND = "pool"
 """The class label (`ActorSpec.kind`) of a pool. It is part of the storage format."""

@@ -14,9 +14,9 @@ from typing import NamedTuple
 import cloudpickle
 from ray.experimental.internal_kv import _internal_kv_del, _internal_kv_get, _internal_kv_put
 
-from rayrdma.actors.ray_support.nodes import NAMESPACE
-from rayrdma.actors.replicated.node.errors import ActorStopped
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
+from rayrdma.framework.node.errors import ActorStopped
+from rayrdma.framework.spec.actor_spec import ActorSpec
+from rayrdma.system.ray_support.nodes import NAMESPACE
 
 MAX_INLINE_BYTES = 90_000
 """The size up to which a spec is passed directly. Ray stores constructor arguments this small with the Ray actor."""

@@ -8,10 +8,10 @@ from collections.abc import Sequence
 import msgspec
 from msgspec.structs import replace
 
-from rayrdma.actors.replicated.common import background_failures
+from rayrdma.framework.common import background_failures
+from rayrdma.framework.core.state_machine.outcomes import call_name
+from rayrdma.framework.earlier.added_fields import hashed_without
 from rayrdma.model.quorums import majority
-from rayrdma.replication.serde.added_fields import hashed_without
-from rayrdma.replication.state_machine.outcomes import call_name
 
 NOT_PARTICIPATING = -1
 """The process id that is reported for a replica that is not participating in the log."""

@@ -6,15 +6,15 @@ import inspect
 import traceback
 from typing import Any
 
-from rayrdma.actors.replicated.outside.error_secrets import MaskedError, mask_text
+from rayrdma.framework.core.serde.array_arguments import RESULT_REDUCERS
+from rayrdma.framework.core.serde.calls import MethodError, Raised, pack_exception
+from rayrdma.framework.core.serde.pickling import Reduced, recreate_exception
+from rayrdma.framework.core.serde.plain_errors import plain_error
+from rayrdma.framework.core.serde.tracebacks import STEP_HEADING, error_text
+from rayrdma.framework.core.serde.values import dump
+from rayrdma.framework.outside.error_secrets import MaskedError, mask_text
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.blobs.blob import NewBlob
-from rayrdma.replication.serde.array_arguments import RESULT_REDUCERS
-from rayrdma.replication.serde.calls import MethodError, Raised, pack_exception
-from rayrdma.replication.serde.pickling import Reduced, recreate_exception
-from rayrdma.replication.serde.plain_errors import plain_error
-from rayrdma.replication.serde.tracebacks import STEP_HEADING, error_text
-from rayrdma.replication.serde.values import dump
+from rayrdma.transports.blobs.blob import NewBlob
 
 MAX_RESULT_BYTES = 256 << 20
 """The size limit of a pickled result. Every replica, every log copy and the storage get that result."""

@@ -5,17 +5,17 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from rayrdma.actors.replicated.determinism.clock import advance_clock
-from rayrdma.actors.replicated.outside.blocking import waits_of
-from rayrdma.actors.replicated.outside.calls import checksum_of
-from rayrdma.actors.replicated.outside.context import IN_METHODS_THREAD, outside_method, running_machine
+from rayrdma.framework.core.consensus.entries import StepInput
+from rayrdma.framework.core.consensus.interface import READ_MOMENT
+from rayrdma.framework.core.serde.calls import unpack
+from rayrdma.framework.core.serde.inputs import pack_settled
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.step_inputs import InputCursor
+from rayrdma.framework.determinism.clock import advance_clock
+from rayrdma.framework.outside.blocking import waits_of
+from rayrdma.framework.outside.calls import checksum_of
+from rayrdma.framework.outside.context import IN_METHODS_THREAD, outside_method, running_machine
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.entries import StepInput
-from rayrdma.replication.consensus.interface import READ_MOMENT
-from rayrdma.replication.serde.calls import unpack
-from rayrdma.replication.serde.inputs import pack_settled
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.step_inputs import InputCursor
 
 
 def stepping_machine(name: str) -> ActorMachine:

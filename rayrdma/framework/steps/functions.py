@@ -11,8 +11,8 @@ from collections.abc import Callable, Hashable
 from functools import cached_property
 from typing import Any
 
-from rayrdma.actors.replicated.steps.step import Step, function_of, is_exported
-from rayrdma.replication.serde.pickling import KeepingUnpickler
+from rayrdma.framework.core.serde.pickling import KeepingUnpickler
+from rayrdma.framework.steps.step import Step, function_of, is_exported
 
 
 class StepFunctions:

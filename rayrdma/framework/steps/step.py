@@ -13,15 +13,15 @@ from weakref import WeakKeyDictionary
 
 import ray
 
-from rayrdma.actors.replicated.determinism.finalizers import collector
-from rayrdma.actors.replicated.outside.calls import add_call
-from rayrdma.actors.replicated.steps.blocking import call_blocking, stepping_machine
+from rayrdma.framework.core.consensus.interface import READ_MOMENT
+from rayrdma.framework.core.serde.definitions import is_by_value
+from rayrdma.framework.core.serde.values import dump
+from rayrdma.framework.core.state_machine.context import command_context, current_context, in_replicated_method
+from rayrdma.framework.core.state_machine.outbox_records import STEP_PREFIX, OutsideCall, Receiver
+from rayrdma.framework.determinism.finalizers import collector
+from rayrdma.framework.outside.calls import add_call
+from rayrdma.framework.steps.blocking import call_blocking, stepping_machine
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.interface import READ_MOMENT
-from rayrdma.replication.serde.definitions import is_by_value
-from rayrdma.replication.serde.values import dump
-from rayrdma.replication.state_machine.context import command_context, current_context, in_replicated_method
-from rayrdma.replication.state_machine.outbox_records import STEP_PREFIX, OutsideCall, Receiver
 
 P = ParamSpec("P")
 R = TypeVar("R")

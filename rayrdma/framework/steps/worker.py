@@ -19,12 +19,12 @@ from typing import Any, TypeAlias
 import cloudpickle
 import ray
 
-from rayrdma.actors.replicated.determinism.install import record_variables
-from rayrdma.actors.replicated.outside.shared_puts import SharedPuts
-from rayrdma.actors.replicated.steps.answers import pack_error, pack_result
-from rayrdma.actors.replicated.steps.functions import StepFunctions
-from rayrdma.replication.serde.inputs import load_for_ray
-from rayrdma.replication.serde.values import load_received
+from rayrdma.framework.core.serde.inputs import load_for_ray
+from rayrdma.framework.core.serde.values import load_received
+from rayrdma.framework.determinism.install import record_variables
+from rayrdma.framework.outside.shared_puts import SharedPuts
+from rayrdma.framework.steps.answers import pack_error, pack_result
+from rayrdma.framework.steps.functions import StepFunctions
 
 MAX_RUNNING_STEPS = 10_000
 MAX_THREADS = 1024

@@ -13,11 +13,11 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
+from rayrdma.framework.storage.credentials import Credentials, has_ambiguous_credentials, keyring, split_credentials
+from rayrdma.framework.storage.errors import cause_of, storage_problem
+from rayrdma.framework.storage.file_format import decode_file, encode_file, group_parts, is_stream, part_name
+from rayrdma.framework.storage.operations import Append, Concurrently, Delete, Epochs, Get, List, Operation, Put, Read
 from rayrdma.model.errors import EnvironmentProblem, UsageError
-from rayrdma.storage.credentials import Credentials, has_ambiguous_credentials, keyring, split_credentials
-from rayrdma.storage.errors import cause_of, storage_problem
-from rayrdma.storage.file_format import decode_file, encode_file, group_parts, is_stream, part_name
-from rayrdma.storage.operations import Append, Concurrently, Delete, Epochs, Get, List, Operation, Put, Read
 
 T = TypeVar("T")
 Item = TypeVar("Item")

@@ -1,6 +1,6 @@
 """Separates the credentials of a storage URI from its path, which ends up in handles, files, names and errors.
 
-`rayrdma.storage.bucket.take_credentials` splits them off when a URI enters the package, and keeps them in `keyring`, an
+`storage.bucket.take_credentials` splits them off when a URI enters the package, and keeps them in `keyring`, an
 in-memory table of this process (not the operating system's keyring). They are added back only to open the bucket.
 """
 

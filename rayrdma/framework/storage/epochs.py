@@ -1,7 +1,7 @@
 """Claims, withdraws and deletes epochs. An epoch is a period in which one cluster owns a stored actor.
 
 Each function is a generator that yields storage operations and receives their results. The rules K1 to K12 are defined
-in `rayrdma.storage.journal`.
+in `rayrdma.framework.storage.journal`.
 """
 
 from __future__ import annotations
@@ -10,9 +10,7 @@ import math
 from collections.abc import Iterable
 from contextlib import suppress
 
-from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.model.regions import ENCODE
-from rayrdma.storage.file_names import (
+from rayrdma.framework.storage.file_names import (
     BLOB_FILE,
     CLAIM_FILE,
     HEARTBEAT_FILE,
@@ -25,13 +23,15 @@ from rayrdma.storage.file_names import (
     stop_marker_name,
     times_in,
 )
-from rayrdma.storage.journal import NO_CLAIM, Claim, StoredState
-from rayrdma.storage.journal_reader import (
+from rayrdma.framework.storage.journal import NO_CLAIM, Claim, StoredState
+from rayrdma.framework.storage.journal_reader import (
     read_claim,
     read_latest_claim,
     read_latest_state,
 )
-from rayrdma.storage.operations import Delete, Epochs, List, Put, Steps, Sync, delete_all
+from rayrdma.framework.storage.operations import Delete, Epochs, List, Put, Steps, Sync, delete_all
+from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.model.regions import ENCODE
 
 
 def claim_epoch(

@@ -8,9 +8,9 @@ from functools import lru_cache
 from hashlib import blake2b
 from struct import Struct
 
+from rayrdma.framework.storage.file_names import BLOB_FILE
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import Piece
-from rayrdma.storage.file_names import BLOB_FILE
 
 MAGIC = b"rayrdma1"
 """The bytes with which each piece begins. The last byte is the version of the format."""

@@ -1,4 +1,4 @@
-"""Runs the storage operations of `rayrdma.storage.operations` on a directory or a bucket."""
+"""Runs the storage operations of `rayrdma.framework.storage.operations` on a directory or a bucket."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from pathlib import Path
 from typing import Any, Protocol, TypeVar
 from urllib.parse import unquote
 
+from rayrdma.framework.storage.bucket import Bucket
+from rayrdma.framework.storage.errors import StorageProblem
+from rayrdma.framework.storage.folder import Folder
+from rayrdma.framework.storage.operations import Operation, Steps
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.storage.bucket import Bucket
-from rayrdma.storage.errors import StorageProblem
-from rayrdma.storage.folder import Folder
-from rayrdma.storage.operations import Operation, Steps
 
 __all__ = [
     "Bucket",

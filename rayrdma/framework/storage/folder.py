@@ -13,10 +13,21 @@ from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
+from rayrdma.framework.storage.errors import cause_of, storage_problem
+from rayrdma.framework.storage.file_format import decode_file, encode_file, encode_piece, group_parts, is_stream
+from rayrdma.framework.storage.operations import (
+    Append,
+    Concurrently,
+    Delete,
+    Epochs,
+    Get,
+    List,
+    Operation,
+    Put,
+    Read,
+    Sync,
+)
 from rayrdma.model.regions import Piece
-from rayrdma.storage.errors import cause_of, storage_problem
-from rayrdma.storage.file_format import decode_file, encode_file, encode_piece, group_parts, is_stream
-from rayrdma.storage.operations import Append, Concurrently, Delete, Epochs, Get, List, Operation, Put, Read, Sync
 
 PREALLOCATE_BYTES = 1 << 16
 """The zeros that are appended whenever a stream's file grows, so that most syncs write no metadata.

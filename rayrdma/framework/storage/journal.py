@@ -6,7 +6,7 @@ is in flight, has failed, or whose process has died may be visible without being
 
 Each period in which one cluster owns the actor is an *epoch*. Storage holds the claims of epochs and, for each epoch,
 snapshots and streams of decided batches. Several leaders of an epoch may write concurrently. They write the same data,
-because each slot of the log has only one decided batch (invariant L3 in ``replication/consensus/log.py``).
+because each slot of the log has only one decided batch (invariant L3 in ``core/consensus/log.py``).
 
 Guarantees:
     J1  Everything that was acknowledged or read is present in every later epoch, except as K8 allows.

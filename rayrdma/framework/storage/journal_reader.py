@@ -3,7 +3,7 @@
 An *epoch* is a period in which one cluster owns the actor. Its files are the cluster's claim, heartbeats, snapshots,
 and *streams*, to which leaders append *pieces*. A piece holds the batches of calls of consecutive slots of the log.
 
-A reader reports a gap instead of returning an older state (rule K6 in `rayrdma.storage.journal`). The cluster that owns
+A reader reports a gap instead of returning an older state (rule K6 in `storage.journal`). The cluster that owns
 the actor may delete files during a read, in which case the reader starts again. The functions are generators that yield
 storage operations and receive their results.
 """
@@ -15,7 +15,7 @@ from contextlib import suppress
 
 import msgspec
 
-from rayrdma.storage.file_names import (
+from rayrdma.framework.storage.file_names import (
     CLAIM_FILE,
     HEARTBEAT_FILE,
     SNAPSHOT_FILE,
@@ -29,9 +29,9 @@ from rayrdma.storage.file_names import (
     times_in,
     without_superseded,
 )
-from rayrdma.storage.journal import NO_CLAIM, Batches, Claim, JournalIncomplete, SignOfLife, StoredState
-from rayrdma.storage.operations import Epochs, Get, List, Read, Steps
-from rayrdma.storage.stored_blobs import BlobReader, horizon_of
+from rayrdma.framework.storage.journal import NO_CLAIM, Batches, Claim, JournalIncomplete, SignOfLife, StoredState
+from rayrdma.framework.storage.operations import Epochs, Get, List, Read, Steps
+from rayrdma.framework.storage.stored_blobs import BlobReader, horizon_of
 
 _decode_batches: Callable[[bytes], Batches] = msgspec.msgpack.Decoder(Batches).decode
 _decode_claim: Callable[[bytes], Claim] = msgspec.msgpack.Decoder(Claim).decode

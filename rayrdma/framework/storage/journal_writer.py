@@ -2,7 +2,7 @@
 
 The functions yield storage operations and receive their results. An epoch is a period in which one cluster owns the
 actor, and a stream is a file to which a leader appends batches. The rules K1 to K12 are defined in
-`rayrdma.storage.journal`.
+`rayrdma.framework.storage.journal`.
 """
 
 from __future__ import annotations
@@ -11,11 +11,9 @@ import math
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
-from rayrdma.model.regions import ENCODE
-from rayrdma.replication.blobs.bundle import Bundle, by_name
-from rayrdma.replication.consensus.invariants import InvariantBroken
-from rayrdma.storage.epochs import files_of_later_epochs
-from rayrdma.storage.file_names import (
+from rayrdma.framework.core.consensus.invariants import InvariantBroken
+from rayrdma.framework.storage.epochs import files_of_later_epochs
+from rayrdma.framework.storage.file_names import (
     BLOB_FILE,
     PAST_MARKER_FILE,
     SNAPSHOT_FILE,
@@ -26,15 +24,17 @@ from rayrdma.storage.file_names import (
     streams_after,
     without_superseded,
 )
-from rayrdma.storage.journal import Batches, JournalIncomplete, Moved, SignOfLife
-from rayrdma.storage.journal_reader import (
+from rayrdma.framework.storage.journal import Batches, JournalIncomplete, Moved, SignOfLife
+from rayrdma.framework.storage.journal_reader import (
     FileVanished,
     batches_in,
     last_slot_in,
     read_pieces,
 )
-from rayrdma.storage.operations import Append, Delete, Epochs, List, Put, Steps, Sync
-from rayrdma.storage.stored_blobs import RETAINED_SNAPSHOTS, delete_unnamed_blobs, horizon_of, write_blobs
+from rayrdma.framework.storage.operations import Append, Delete, Epochs, List, Put, Steps, Sync
+from rayrdma.framework.storage.stored_blobs import RETAINED_SNAPSHOTS, delete_unnamed_blobs, horizon_of, write_blobs
+from rayrdma.model.regions import ENCODE
+from rayrdma.transports.blobs.bundle import Bundle, by_name
 
 CHECKPOINTS_PER_RETENTION = 8
 CHECKPOINT_BYTES = 1 << 20

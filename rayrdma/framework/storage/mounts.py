@@ -1,6 +1,6 @@
 """Refuses a directory on a network file system whose clients cache listings.
 
-An owner learns of a rival's claim by listing the actor's directory (rule K3 in `rayrdma.storage.journal`). With a
+An owner learns of a rival's claim by listing the actor's directory (rule K3 in `storage.journal`). With a
 cached listing, two clusters could own one actor, and one of them would lose acknowledged calls.
 """
 
@@ -10,9 +10,9 @@ import os
 import re
 from pathlib import Path
 
+from rayrdma.framework.storage.files import local_path
+from rayrdma.framework.storage.paths import storage_path_of
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.storage.files import local_path
-from rayrdma.storage.paths import storage_path_of
 
 MOUNT_TABLE = Path("/proc/self/mounts")
 _NFS_UNCACHED = [{"noac"}, {"acregmax=0", "acdirmax=0"}]

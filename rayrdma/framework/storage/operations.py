@@ -1,4 +1,4 @@
-"""The operations that the journal performs. `rayrdma.storage.files` runs them on a directory or a bucket.
+"""The operations that the journal performs. `rayrdma.framework.storage.files` runs them on a directory or a bucket.
 
 Files are grouped by epoch, the period in which one cluster owns the actor. A file consists of checksummed pieces: a
 stream grows by appended pieces, and any other file has exactly one.

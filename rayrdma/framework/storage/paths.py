@@ -14,11 +14,11 @@ from difflib import get_close_matches
 from hashlib import blake2b
 from pathlib import Path
 
+from rayrdma.framework.storage.bucket import take_credentials
+from rayrdma.framework.storage.credentials import check_no_credentials, split_credentials
+from rayrdma.framework.storage.files import local_path, open_storage_files
+from rayrdma.framework.storage.operations import Epochs
 from rayrdma.model.errors import EnvironmentProblem, UsageError
-from rayrdma.storage.bucket import take_credentials
-from rayrdma.storage.credentials import check_no_credentials, split_credentials
-from rayrdma.storage.files import local_path, open_storage_files
-from rayrdma.storage.operations import Epochs
 
 _ACTOR_DIRECTORY = re.compile(r"[A-Za-z0-9-]*-[0-9a-f]{12}")
 MAX_DIRECTORY_NAME_CHARS = 80

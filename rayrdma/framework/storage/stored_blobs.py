@@ -1,4 +1,4 @@
-"""Writes, reads and deletes the blobs of an epoch (rule K12 in `rayrdma.storage.journal`).
+"""Writes, reads and deletes the blobs of an epoch (rule K12 in `rayrdma.framework.storage.journal`).
 
 Writers reuse blobs while a leader, even a deposed one, deletes others, and no lock orders the two. The *horizon* is the
 slot of the second newest snapshot. No restore needs anything before it (K5), and it never decreases.
@@ -17,9 +17,7 @@ import re
 from collections.abc import Container, Iterable, Sequence
 from random import Random
 
-from rayrdma.replication.blobs.blob import Blob, has_id, id_of
-from rayrdma.replication.blobs.bundle import blob_ids_in, blobs_of, is_bundle, lacks_blobs, with_blobs
-from rayrdma.storage.file_names import (
+from rayrdma.framework.storage.file_names import (
     BLOB_FILE,
     NAMES_FILE,
     SNAPSHOT_FILE,
@@ -27,7 +25,9 @@ from rayrdma.storage.file_names import (
     files_by_slot,
     without_superseded,
 )
-from rayrdma.storage.operations import Concurrently, Get, List, Put, Read, Steps, Sync, delete_all
+from rayrdma.framework.storage.operations import Concurrently, Get, List, Put, Read, Steps, Sync, delete_all
+from rayrdma.transports.blobs.blob import Blob, has_id, id_of
+from rayrdma.transports.blobs.bundle import blob_ids_in, blobs_of, is_bundle, lacks_blobs, with_blobs
 
 RETAINED_SNAPSHOTS = 2
 """The snapshots that an epoch retains besides its first: the newest, and a fallback in case that is damaged."""

@@ -8,14 +8,14 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import NamedTuple
 
-from rayrdma.actors.replicated.spec.diagnosis import Health, diagnose, has_current_figures
-from rayrdma.actors.replicated.spec.status import Status
-from rayrdma.replication.inspection.records import CallInfo
-from rayrdma.ui.call_views import matching_calls, search_section
-from rayrdma.ui.layout import MAX_ROWS, actor_link, document, notice, omitted, section, staleness
-from rayrdma.ui.markup import Html, Query, clipped, table, tag
-from rayrdma.ui.placement_views import failovers_section, nodes_section
-from rayrdma.ui.readings import Reading
+from rayrdma.framework.core.inspection.records import CallInfo
+from rayrdma.framework.spec.diagnosis import Health, diagnose, has_current_figures
+from rayrdma.framework.spec.status import Status
+from rayrdma.framework.ui.call_views import matching_calls, search_section
+from rayrdma.framework.ui.layout import MAX_ROWS, actor_link, document, notice, omitted, section, staleness
+from rayrdma.framework.ui.markup import Html, Query, clipped, table, tag
+from rayrdma.framework.ui.placement_views import failovers_section, nodes_section
+from rayrdma.framework.ui.readings import Reading
 
 LISTED_ACTORS, LISTED_MEMBERS = 20, 10
 NO_STATUS, STALE, UNCONFIRMED, LOADING, STOPPED = "no status", "stale", "unconfirmed", "loading", "stopped"

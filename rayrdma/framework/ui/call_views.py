@@ -6,12 +6,12 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 
-from rayrdma.actors.replicated.api.inspection import RETAINED_CALLS
-from rayrdma.replication.inspection.display import format_duration, group_calls, without_colours
-from rayrdma.replication.inspection.records import CallFrame, CallInfo
-from rayrdma.ui.layout import MAX_ROWS, format_time, notice, omitted, section
-from rayrdma.ui.markup import Html, Query, clipped, facts, table, tag
-from rayrdma.ui.readings import Reading
+from rayrdma.framework.api.inspection import RETAINED_CALLS
+from rayrdma.framework.core.inspection.display import format_duration, group_calls, without_colours
+from rayrdma.framework.core.inspection.records import CallFrame, CallInfo
+from rayrdma.framework.ui.layout import MAX_ROWS, format_time, notice, omitted, section
+from rayrdma.framework.ui.markup import Html, Query, clipped, facts, table, tag
+from rayrdma.framework.ui.readings import Reading
 
 CALLS_PER_GROUP = 5
 LISTED_MATCHES = 10

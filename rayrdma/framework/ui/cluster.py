@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from rayrdma.actors.replicated.api.cluster_status import collect_statuses, one_line_errors, statuses_of
-from rayrdma.actors.replicated.api.handle import Handle
-from rayrdma.actors.replicated.api.inspection import CallInfo, describe_call, list_calls
-from rayrdma.actors.replicated.caller.refs.actor_ref import find_running_actor
-from rayrdma.actors.replicated.directory.namespaces import running_actors
-from rayrdma.actors.replicated.persistence.pool_replay import POOL_NAME_PREFIX
-from rayrdma.actors.replicated.spec.diagnosis import has_current_figures
-from rayrdma.actors.replicated.spec.status import Status
-from rayrdma.ui.actor_views import Statuses, actor_page, overview
-from rayrdma.ui.call_views import calls_section
-from rayrdma.ui.markup import Query
-from rayrdma.ui.readings import Reading, Readings
+from rayrdma.framework.api.cluster_status import collect_statuses, one_line_errors, statuses_of
+from rayrdma.framework.api.handle import Handle
+from rayrdma.framework.api.inspection import CallInfo, describe_call, list_calls
+from rayrdma.framework.caller.refs.actor_ref import find_running_actor
+from rayrdma.framework.directory.namespaces import running_actors
+from rayrdma.framework.persistence.pool_replay import POOL_NAME_PREFIX
+from rayrdma.framework.spec.diagnosis import has_current_figures
+from rayrdma.framework.spec.status import Status
+from rayrdma.framework.ui.actor_views import Statuses, actor_page, overview
+from rayrdma.framework.ui.call_views import calls_section
+from rayrdma.framework.ui.markup import Query
+from rayrdma.framework.ui.readings import Reading, Readings
 
 WAIT_PER_ACTOR_S, MAX_EXTRA_WAIT_S = 0.02, 2.0
 """How much longer the overview waits for each actor, and in all. Their reads share this process's interpreter lock."""

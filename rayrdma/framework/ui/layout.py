@@ -5,11 +5,11 @@ from __future__ import annotations
 import time
 from typing import Any
 
-from rayrdma.actors.replicated.spec.names import MAX_ACTOR_NAME_CHARS
-from rayrdma.replication.inspection.display import format_duration
-from rayrdma.ui.assets import SCRIPT, STYLE
-from rayrdma.ui.markup import Html, Query, clipped, tag
-from rayrdma.ui.readings import Reading
+from rayrdma.framework.core.inspection.display import format_duration
+from rayrdma.framework.spec.names import MAX_ACTOR_NAME_CHARS
+from rayrdma.framework.ui.assets import SCRIPT, STYLE
+from rayrdma.framework.ui.markup import Html, Query, clipped, tag
+from rayrdma.framework.ui.readings import Reading
 
 MAX_ROWS = 500
 """The length of a list after a click on "show more". The filter reaches the other entries."""

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 from urllib.parse import urlencode
 
-from rayrdma.replication.inspection.display import JOINERS_AND_MARKS, printable
+from rayrdma.framework.core.inspection.display import JOINERS_AND_MARKS, printable
 
 _WITHOUT_JOINERS = dict.fromkeys(map(ord, JOINERS_AND_MARKS))
 

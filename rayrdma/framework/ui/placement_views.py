@@ -5,11 +5,11 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 
-from rayrdma.actors.replicated.spec.status import NOT_PARTICIPATING, NodeStatus, Status
-from rayrdma.replication.inspection.display import format_duration
-from rayrdma.ui.layout import actor_link, format_time, section
-from rayrdma.ui.markup import Html, Query, table, tag
-from rayrdma.ui.readings import Reading
+from rayrdma.framework.core.inspection.display import format_duration
+from rayrdma.framework.spec.status import NOT_PARTICIPATING, NodeStatus, Status
+from rayrdma.framework.ui.layout import actor_link, format_time, section
+from rayrdma.framework.ui.markup import Html, Query, table, tag
+from rayrdma.framework.ui.readings import Reading
 
 LISTED_FAILOVERS = 10
 

@@ -7,9 +7,9 @@ from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar
 
+from rayrdma.framework.core.inspection.display import format_duration
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.inspection.display import format_duration
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.steady_clock import monotonic
 
 T = TypeVar("T")
 WAIT_S = 1.0

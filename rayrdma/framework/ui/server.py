@@ -13,10 +13,10 @@ from collections.abc import Callable
 
 from aiohttp import web
 
-from rayrdma.actors.replicated.spec.names import MAX_ACTOR_NAME_CHARS
+from rayrdma.framework.spec.names import MAX_ACTOR_NAME_CHARS
+from rayrdma.framework.ui.assets import SCRIPT, STYLE
+from rayrdma.framework.ui.markup import Query
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.ui.assets import SCRIPT, STYLE
-from rayrdma.ui.markup import Query
 
 LOOPBACK = "127.0.0.1"
 LOCAL_HOST = re.compile(r"(127\.0\.0\.1|localhost|\[::1\])(:\d+)?", re.IGNORECASE)

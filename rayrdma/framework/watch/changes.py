@@ -10,12 +10,12 @@ from contextvars import ContextVar
 from os import environ
 from typing import Any
 
-from rayrdma.actors.replicated.code.library_options import changed_options, read_options
-from rayrdma.actors.replicated.watch.known import Origin
-from rayrdma.actors.replicated.watch.named_values import Variable
-from rayrdma.actors.replicated.watch.outside_state import MAX_ALWAYS_COMPARED, MISSING, Contents, Place, is_cache
-from rayrdma.actors.replicated.watch.summaries import fingerprint
-from rayrdma.replication.serde.process_settings import Setting, changed_settings, read_settings
+from rayrdma.framework.code.library_options import changed_options, read_options
+from rayrdma.framework.core.serde.process_settings import Setting, changed_settings, read_settings
+from rayrdma.framework.watch.known import Origin
+from rayrdma.framework.watch.named_values import Variable
+from rayrdma.framework.watch.outside_state import MAX_ALWAYS_COMPARED, MISSING, Contents, Place, is_cache
+from rayrdma.framework.watch.summaries import fingerprint
 
 _VARIABLE_REMEDY = "keep the value in self, load it with functools.cache, or put 'cache' in the name of a cache"
 _CONTEXT_REMEDY = "keep the value in self, or reset the variable before the method returns"

@@ -12,9 +12,9 @@ from collections.abc import Callable
 from types import FunctionType
 from typing import Any
 
-from rayrdma.actors.replicated.watch.outside_state import ATOMS
-from rayrdma.actors.replicated.watch.process_values import is_set_per_process
-from rayrdma.actors.replicated.watch.uses import names_in
+from rayrdma.framework.watch.outside_state import ATOMS
+from rayrdma.framework.watch.process_values import is_set_per_process
+from rayrdma.framework.watch.uses import names_in
 
 _INSTRUCTIONS = (
     *("BINARY_", "BUILD_", "CALL", "COMPARE_OP", "CONTAINS_OP", "CONVERT_VALUE", "COPY", "END_FOR", "EXTENDED_ARG"),

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from types import FrameType
 from typing import Any
 
-from rayrdma.replication.state_machine.events import end_lines, report_lines, report_returns
+from rayrdma.framework.core.state_machine.events import end_lines, report_lines, report_returns
 
 LineHandler = Callable[[FrameType], bool]
 """Is called before each line, until it returns True."""

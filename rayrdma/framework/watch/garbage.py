@@ -20,9 +20,9 @@ from types import CodeType, FrameType, GeneratorType
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary, WeakValueDictionary, finalize
 
-from rayrdma.replication.coroutines.event_loop.tasks import Task
-from rayrdma.replication.coroutines.variables import has_ended, reachable_from
-from rayrdma.replication.serde.finalizers import has_users_finalizer, is_users_finalizer
+from rayrdma.framework.core.coroutines.event_loop.tasks import Task
+from rayrdma.framework.core.coroutines.variables import has_ended, reachable_from
+from rayrdma.framework.core.serde.finalizers import has_users_finalizer, is_users_finalizer
 
 T = TypeVar("T")
 

@@ -13,13 +13,13 @@ from sys import gettrace, settrace
 from types import FrameType
 from typing import Any
 
-from rayrdma.actors.replicated.watch.garbage import LEAVES_FINALIZER, Garbage
-from rayrdma.actors.replicated.watch.hook import ProfileHook
-from rayrdma.replication.coroutines.event_loop.tasks import Discarded
-from rayrdma.replication.coroutines.variables import free_with_cycles
-from rayrdma.replication.serde.collector import without_collections
-from rayrdma.replication.state_machine.events import set_hook
-from rayrdma.replication.state_machine.execution import Execution
+from rayrdma.framework.core.coroutines.event_loop.tasks import Discarded
+from rayrdma.framework.core.coroutines.variables import free_with_cycles
+from rayrdma.framework.core.serde.collector import without_collections
+from rayrdma.framework.core.state_machine.events import set_hook
+from rayrdma.framework.core.state_machine.execution import Execution
+from rayrdma.framework.watch.garbage import LEAVES_FINALIZER, Garbage
+from rayrdma.framework.watch.hook import ProfileHook
 
 
 class _LeftGarbage(BaseException):

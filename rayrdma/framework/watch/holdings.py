@@ -12,9 +12,9 @@ from inspect import getattr_static, unwrap
 from types import BuiltinFunctionType, CodeType, FunctionType, MemberDescriptorType, ModuleType
 from typing import Any, NamedTuple
 
-from rayrdma.actors.replicated.watch.known import Known, Origin
-from rayrdma.actors.replicated.watch.outside_state import ATOMS, CACHED, MISSING, Place, is_cache, is_plain_value
-from rayrdma.actors.replicated.watch.uses import ITEM, KEY, NEW, RESULT, RETURNED, Path, Statement, Uses, uses_of
+from rayrdma.framework.watch.known import Known, Origin
+from rayrdma.framework.watch.outside_state import ATOMS, CACHED, MISSING, Place, is_cache, is_plain_value
+from rayrdma.framework.watch.uses import ITEM, KEY, NEW, RESULT, RETURNED, Path, Statement, Uses, uses_of
 from rayrdma.model.containers import items_of
 
 _SHALLOW_COPIERS = frozenset({"dict", "list", "set", "tuple", "sorted", "copy", "min", "max", "choice", "sample"})

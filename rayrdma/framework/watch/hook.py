@@ -22,14 +22,26 @@ from types import CodeType, FrameType, FunctionType, MethodType, ModuleType
 from typing import Any, TypeVar
 from weakref import WeakSet, finalize, ref
 
-from rayrdma.actors.replicated.code.library_options import OPTION_SETTERS
-from rayrdma.actors.replicated.code.packages import package_of
-from rayrdma.actors.replicated.determinism.callers import PER_PROCESS_WORK, CallerRule
-from rayrdma.actors.replicated.watch.changes import Changes
-from rayrdma.actors.replicated.watch.closed import ClosedCallTests
-from rayrdma.actors.replicated.watch.frames import FrameWatch
-from rayrdma.actors.replicated.watch.garbage import LEAVES_FINALIZER, Garbage
-from rayrdma.actors.replicated.watch.known import (
+from rayrdma.framework.code.library_options import OPTION_SETTERS
+from rayrdma.framework.code.packages import package_of
+from rayrdma.framework.core.serde.collector import pause_collections, resume_collections
+from rayrdma.framework.core.state_machine.events import (
+    HOOK_REPLACERS,
+    OWN_WATCHED_FUNCTIONS,
+    Hook,
+    event_frame,
+    report_returns,
+    run_with_hook,
+)
+from rayrdma.framework.core.state_machine.execution import Execution
+from rayrdma.framework.core.state_machine.headroom import with_headroom
+from rayrdma.framework.core.state_machine.interruption import find_interruption
+from rayrdma.framework.determinism.callers import PER_PROCESS_WORK, CallerRule
+from rayrdma.framework.watch.changes import Changes
+from rayrdma.framework.watch.closed import ClosedCallTests
+from rayrdma.framework.watch.frames import FrameWatch
+from rayrdma.framework.watch.garbage import LEAVES_FINALIZER, Garbage
+from rayrdma.framework.watch.known import (
     INPUTS,
     OUTPUT_PACKAGES,
     STAND_INS,
@@ -38,9 +50,9 @@ from rayrdma.actors.replicated.watch.known import (
     builtin_name,
     is_outside_file,
 )
-from rayrdma.actors.replicated.watch.leftovers import CREATE_TASK_DEFINITIONS, Leftovers
-from rayrdma.actors.replicated.watch.named_values import Names, Variable
-from rayrdma.actors.replicated.watch.outside_state import (
+from rayrdma.framework.watch.leftovers import CREATE_TASK_DEFINITIONS, Leftovers
+from rayrdma.framework.watch.named_values import Names, Variable
+from rayrdma.framework.watch.outside_state import (
     ATOMS,
     CACHED,
     MISSING,
@@ -50,20 +62,8 @@ from rayrdma.actors.replicated.watch.outside_state import (
     is_cache,
     is_plain_value,
 )
-from rayrdma.actors.replicated.watch.threads import ThreadWatch
-from rayrdma.actors.replicated.watch.uses import changed_parameters
-from rayrdma.replication.serde.collector import pause_collections, resume_collections
-from rayrdma.replication.state_machine.events import (
-    HOOK_REPLACERS,
-    OWN_WATCHED_FUNCTIONS,
-    Hook,
-    event_frame,
-    report_returns,
-    run_with_hook,
-)
-from rayrdma.replication.state_machine.execution import Execution
-from rayrdma.replication.state_machine.headroom import with_headroom
-from rayrdma.replication.state_machine.interruption import find_interruption
+from rayrdma.framework.watch.threads import ThreadWatch
+from rayrdma.framework.watch.uses import changed_parameters
 
 T = TypeVar("T")
 MAX_CLASSES, MAX_FUNCTIONS = 256, 20_000
@@ -92,7 +92,7 @@ _CHANGING_METHOD = re.compile(
 _BUILDER_PACKAGES = ("sqlalchemy",)
 """Their methods with such names return a new object, and fill the caches of the old one."""
 _THREAD_STARTERS = (
-    "rayrdma.actors.replicated.code.stray_threads",
+    "rayrdma.framework.code.stray_threads",
     "rayrdma.testing.user_locks",
     "concurrent.futures.thread",
 )

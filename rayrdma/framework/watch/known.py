@@ -15,10 +15,10 @@ from importlib.machinery import EXTENSION_SUFFIXES
 from types import BuiltinFunctionType, MethodDescriptorType, ModuleType, WrapperDescriptorType
 from typing import Any
 
-from rayrdma.actors.replicated.code.packages import bundled_package, is_installed, package_of
-from rayrdma.actors.replicated.determinism.callers import PER_PROCESS_WORK
-from rayrdma.actors.replicated.determinism.effects import is_harmless_path
-from rayrdma.actors.replicated.determinism.patches import is_unpatched
+from rayrdma.framework.code.packages import bundled_package, is_installed, package_of
+from rayrdma.framework.determinism.callers import PER_PROCESS_WORK
+from rayrdma.framework.determinism.effects import is_harmless_path
+from rayrdma.framework.determinism.patches import is_unpatched
 
 VOUCHED_ATTRIBUTE = "pure_packages"
 """The attribute with which an actor's class adds packages to the list."""
@@ -63,9 +63,9 @@ STAND_INS = {
 }
 """What a simulation puts in the place of unknown functions."""
 INPUTS = {
-    "rayrdma.actors.replicated.determinism.sources.Sources.entropy": "entropy",
-    "rayrdma.actors.replicated.determinism.generators._generator": "entropy",
-    "rayrdma.actors.replicated.determinism.clock.advance_clock": "clock",
+    "rayrdma.framework.determinism.sources.Sources.entropy": "entropy",
+    "rayrdma.framework.determinism.generators._generator": "entropy",
+    "rayrdma.framework.determinism.clock.advance_clock": "clock",
 }
 """The functions through which a method gets values that a replay repeats, but that another call would not get."""
 _STANDARD_MODULES = frozenset(

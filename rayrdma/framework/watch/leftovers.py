@@ -13,14 +13,14 @@ from types import FrameType, ModuleType
 from typing import Any
 from weakref import finalize, ref
 
-from rayrdma.actors.replicated.watch.garbage import Garbage
+from rayrdma.framework.core.serde.conversion import refers_to
+from rayrdma.framework.core.serde.finalizers import DISARMED_CLASSES, is_users_finalizer
+from rayrdma.framework.core.serde.references import TASK_CHECKS
+from rayrdma.framework.core.serde.refusals import collecting_losses, first_new_loss
+from rayrdma.framework.core.serde.state import has_own_finalizer, portable_pieces
+from rayrdma.framework.core.state_machine.context import current_context
+from rayrdma.framework.watch.garbage import Garbage
 from rayrdma.model.source_location import is_library_file
-from rayrdma.replication.serde.conversion import refers_to
-from rayrdma.replication.serde.finalizers import DISARMED_CLASSES, is_users_finalizer
-from rayrdma.replication.serde.references import TASK_CHECKS
-from rayrdma.replication.serde.refusals import collecting_losses, first_new_loss
-from rayrdma.replication.serde.state import has_own_finalizer, portable_pieces
-from rayrdma.replication.state_machine.context import current_context
 
 CREATE_TASK_DEFINITIONS = "options", "_make_remote"
 """The functions of Ray that return a task or an actor's class with other options."""

@@ -15,9 +15,10 @@ from inspect import getattr_static, unwrap
 from types import BuiltinFunctionType, CellType, CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple, cast
 
-from rayrdma.actors.replicated.watch.holdings import Holders
-from rayrdma.actors.replicated.watch.known import Known, Origin
-from rayrdma.actors.replicated.watch.outside_state import (
+from rayrdma.framework.core.serde.paths import attributes_of
+from rayrdma.framework.watch.holdings import Holders
+from rayrdma.framework.watch.known import Known, Origin
+from rayrdma.framework.watch.outside_state import (
     ATOMS,
     CACHED,
     MISSING,
@@ -27,9 +28,8 @@ from rayrdma.actors.replicated.watch.outside_state import (
     is_plain_value,
     is_unknown_builtin,
 )
-from rayrdma.actors.replicated.watch.process_values import is_set_per_process, numpy_clock_lines, output_lines
-from rayrdma.actors.replicated.watch.uses import CHANGING_FUNCTIONS, ITEM, RESULT, Path, Uses, names_in, uses_of
-from rayrdma.replication.serde.paths import attributes_of
+from rayrdma.framework.watch.process_values import is_set_per_process, numpy_clock_lines, output_lines
+from rayrdma.framework.watch.uses import CHANGING_FUNCTIONS, ITEM, RESULT, Path, Uses, names_in, uses_of
 
 _ATTRIBUTE_STORES = "STORE_ATTR", "DELETE_ATTR"
 _COMPUTING_NAMES = frozenset({"getattr", "setattr", "delattr", "vars", "__dict__", "attrgetter", "methodcaller"})

@@ -40,11 +40,11 @@ from types import (
 )
 from typing import Any, NamedTuple
 
-from rayrdma.actors.replicated.watch.known import OUTPUT_PACKAGES, Known, Origin, builtin_name
-from rayrdma.actors.replicated.watch.summaries import containers_in, inherits, is_tensor, summarizer
+from rayrdma.framework.core.state_machine.headroom import with_headroom
+from rayrdma.framework.watch.known import OUTPUT_PACKAGES, Known, Origin, builtin_name
+from rayrdma.framework.watch.summaries import containers_in, inherits, is_tensor, summarizer
 from rayrdma.model.containers import Containers, items_of
 from rayrdma.model.memos import slots_of
-from rayrdma.replication.state_machine.headroom import with_headroom
 
 MISSING = object()
 ATOMS = frozenset((type(None), bool, int, float, complex, str, bytes))

@@ -15,8 +15,8 @@ from random import Random
 from typing import Any
 from zlib import crc32
 
-from rayrdma.replication.serde.decimal_settings import settings_of
-from rayrdma.replication.serde.digest import digest
+from rayrdma.framework.core.serde.decimal_settings import settings_of
+from rayrdma.framework.core.serde.digest import digest
 
 _BYTES_PER_ITEM = 256
 _SAMPLED_BYTES = 256

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from types import CodeType, FrameType
 from typing import Any
 
-from rayrdma.replication.state_machine.events import Hook, event_frame, give_up_runs, run_with_hook, set_hook
+from rayrdma.framework.core.state_machine.events import Hook, event_frame, give_up_runs, run_with_hook, set_hook
 
 
 class ThreadWatch(Hook):

@@ -16,7 +16,7 @@ from functools import lru_cache
 from itertools import pairwise, product
 from types import CodeType
 
-from rayrdma.replication.read_only.apparent_writes import CHANGING_NAMES
+from rayrdma.framework.core.read_only.apparent_writes import CHANGING_NAMES
 
 Path = tuple[str, ...]
 """How code has got a value: a variable's name, followed by attributes and `ITEM`s."""

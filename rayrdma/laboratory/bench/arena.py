@@ -14,13 +14,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from rayrdma.actors.process.live_process import CrashCountdown, LiveProcess, WriteAll, kill_this_process
 from rayrdma.model.operations import READ, WRITE
 from rayrdma.model.permissions import everyone
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Record, Region
 from rayrdma.model.signatures import Identity, Signer, Verifier
 from rayrdma.protocols.protected_memory_paxos import SLOTS, ProtectedMemoryPaxos
+from rayrdma.system.process.live_process import CrashCountdown, LiveProcess, WriteAll, kill_this_process
 from rayrdma.transports import SHARED_MEMORY
 from rayrdma.transports.connection import Connection
 from rayrdma.transports.direct import Direct, Plain
@@ -125,8 +125,8 @@ def shm_fixture(*arguments: Any) -> Iterator[ShmFixture]:
 @contextlib.contextmanager
 def temporary_shm_directory() -> Iterator[str]:
     """Yield a temporary shared-memory directory, which is removed on exit and also if this process is killed."""
-    from rayrdma.actors.process.sweeper import claim
-    from rayrdma.actors.ray_support.cluster import Reaper
+    from rayrdma.system.process.sweeper import claim
+    from rayrdma.system.ray_support.cluster import Reaper
 
     directory = tempfile.mkdtemp(prefix="rayrdma-", dir=SHARED_MEMORY)
     reaper, lock = Reaper(directory), claim(Path(directory), os.getpid())

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from rayrdma.actors.laboratory.coordinator import Coordinator
-from rayrdma.actors.ray_support.cluster import ray_session
+from rayrdma.actors.coordinator import Coordinator
 from rayrdma.laboratory.checks.observation import Observation
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.laboratory.simulator.engine import simulate
@@ -14,6 +13,7 @@ from rayrdma.model.trace import Issued, Noted
 from rayrdma.protocols.cheap_quorum import VAL, CheapQuorum
 from rayrdma.protocols.protected_memory_paxos import ProtectedMemoryPaxos
 from rayrdma.protocols.robust_backup import RobustBackupPaxos
+from rayrdma.system.ray_support.cluster import ray_session
 
 from .figures import Figure, against, figure
 

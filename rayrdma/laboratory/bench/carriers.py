@@ -8,10 +8,10 @@ import time
 
 from rayrdma.actors.bench.call_stages import time_stages
 from rayrdma.actors.bench.round_trips import time_round_trips
-from rayrdma.actors.laboratory.coordinator import Coordinator
-from rayrdma.actors.ray_support.cluster import ray_session
+from rayrdma.actors.coordinator import Coordinator
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.protocols.protected_memory_paxos import ProtectedMemoryPaxos
+from rayrdma.system.ray_support.cluster import ray_session
 
 from .figures import Figure, against, figure
 

@@ -21,8 +21,8 @@ from rayrdma.actors.bench.call_benchmark import (
     time_idle,
     time_starts,
 )
-from rayrdma.actors.ray_support.cluster import ray_session
 from rayrdma.installed import versions
+from rayrdma.system.ray_support.cluster import ray_session
 
 from .arrays import arrays
 from .calls import DURABLE_DIRECTORY, GUARANTEES, measure_kill, time_calls

@@ -10,13 +10,13 @@ import time
 from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import get_context
 
-from rayrdma.clusters.capacity import processors
 from rayrdma.laboratory.simulator.explore.draw import draw
 from rayrdma.laboratory.simulator.explore.hunt import hunt
 from rayrdma.laboratory.simulator.watchdog import Watchdog
 from rayrdma.model.protocol import Protocol
 from rayrdma.protocols import PROTOCOLS
 from rayrdma.protocols.protected_memory_paxos import ProtectedMemoryPaxos
+from rayrdma.system.capacity import processors
 
 from .figures import Figure, against
 

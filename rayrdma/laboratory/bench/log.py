@@ -13,17 +13,17 @@ from typing import Any
 import cloudpickle
 
 from rayrdma.actors.bench.call_benchmark import TimedCounter
-from rayrdma.actors.replicated.code.bundle import bundle_class
-from rayrdma.actors.replicated.code.importer import USER_PROCESS_MODULES
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.actors.replicated.node.segments import MachineShare
-from rayrdma.actors.replicated.replica.incarnation import Incarnation
-from rayrdma.actors.replicated.replica.poll_interval import MIN_FOLLOWER_POLL_S
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
-from rayrdma.replication.consensus.entries import Command, LogShape, MemorySet, Open
-from rayrdma.replication.consensus.serving import ReadCall
-from rayrdma.replication.consensus.sessions import AskAgain
-from rayrdma.replication.serde.calls import pack, unpack
+from rayrdma.framework.code.bundle import bundle_class
+from rayrdma.framework.code.importer import USER_PROCESS_MODULES
+from rayrdma.framework.core.consensus.entries import Command, LogShape, MemorySet, Open
+from rayrdma.framework.core.consensus.serving import ReadCall
+from rayrdma.framework.core.consensus.sessions import AskAgain
+from rayrdma.framework.core.serde.calls import pack, unpack
+from rayrdma.framework.node.log_directory import LogDirectory
+from rayrdma.framework.node.segments import MachineShare
+from rayrdma.framework.replica.incarnation import Incarnation
+from rayrdma.framework.replica.poll_interval import MIN_FOLLOWER_POLL_S
+from rayrdma.framework.spec.actor_spec import ActorSpec
 
 from .arena import BURSTS, DECISION_ROW_NAME, MEMORIES, shm_fixture
 from .figures import Figure, against, figure

@@ -14,14 +14,7 @@ import math
 from collections.abc import Iterator
 from typing import Any
 
-from rayrdma.laboratory.log_harness.reconfiguration import Named
-from rayrdma.laboratory.log_harness.replicated_log import DIVERGED, EXECUTED, READ, REFUSED, REQUEST_NOTE, RESULT_NOTE
-from rayrdma.model.operations import CHANGE_PERMISSION, READ_RANGE, WRITE, WRITE_RANGE
-from rayrdma.model.outcomes import NAK
-from rayrdma.model.quorums import majority
-from rayrdma.model.regions import ENCODE
-from rayrdma.model.trace import Crashed, Decided, Noted, Sent, TookEffect
-from rayrdma.replication.consensus.entries import (
+from rayrdma.framework.core.consensus.entries import (
     LOG,
     NOTES,
     NOTES_PER_PROCESS,
@@ -33,7 +26,14 @@ from rayrdma.replication.consensus.entries import (
     read_batch,
     snapshot_region,
 )
-from rayrdma.replication.consensus.serving import READ_AGAIN
+from rayrdma.framework.core.consensus.serving import READ_AGAIN
+from rayrdma.laboratory.log_harness.reconfiguration import Named
+from rayrdma.laboratory.log_harness.replicated_log import DIVERGED, EXECUTED, READ, REFUSED, REQUEST_NOTE, RESULT_NOTE
+from rayrdma.model.operations import CHANGE_PERMISSION, READ_RANGE, WRITE, WRITE_RANGE
+from rayrdma.model.outcomes import NAK
+from rayrdma.model.quorums import majority
+from rayrdma.model.regions import ENCODE
+from rayrdma.model.trace import Crashed, Decided, Noted, Sent, TookEffect
 
 from .history import History
 from .linearizability import check_linearizability

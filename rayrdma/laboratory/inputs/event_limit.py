@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from rayrdma.clusters.capacity import bytes_available, format_byte_count
 from rayrdma.model.errors import UsageError
+from rayrdma.system.capacity import bytes_available, format_byte_count
 
 EVENT_LIMIT = 1_000_000
 """The limit of a small system. Replay files omit it, so it must not change."""

@@ -6,7 +6,6 @@ import dataclasses
 import math
 from dataclasses import dataclass
 
-from rayrdma.clusters.needs import ANY, Needs
 from rayrdma.clusters.placement import Placement
 from rayrdma.laboratory.checks.ending import ends_with_clients
 from rayrdma.laboratory.faults.behaviour import Behaviour
@@ -20,6 +19,7 @@ from rayrdma.model.errors import UsageError
 from rayrdma.model.graph import Graph
 from rayrdma.model.protocol import Protocol, regions_of
 from rayrdma.model.regions import Region, Value
+from rayrdma.system.needs import ANY, Needs
 from rayrdma.text_files import check_utf8
 
 ENGINES = ("sim", "ray")

@@ -7,13 +7,13 @@ one set to the next, keeps a directory of the log's current set, and releases th
 
 from __future__ import annotations
 
+from rayrdma.framework.core.client.pipeline import Call
+from rayrdma.framework.core.consensus.entries import Configure, MemorySet
+from rayrdma.framework.core.consensus.serving import ClientRequest, Redirect, Response
 from rayrdma.laboratory.log_harness.replicated_log import Client, Driver, ReplicatedLog
 from rayrdma.model.process import Process
 from rayrdma.model.protocol import Failures
 from rayrdma.model.regions import Record, Value
-from rayrdma.replication.client.pipeline import Call
-from rayrdma.replication.consensus.entries import Configure, MemorySet
-from rayrdma.replication.consensus.serving import ClientRequest, Redirect, Response
 
 MAX_RANDOM_WAIT_DELAYS = 200
 """The upper bound, in delays, of the random wait before a late start, a restart or a move."""

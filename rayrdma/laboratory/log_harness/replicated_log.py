@@ -13,20 +13,20 @@ from typing import Any, ClassVar
 
 from msgspec.structs import replace
 
+from rayrdma.framework.core.client.failover import Failover
+from rayrdma.framework.core.client.pipeline import Call, Pipeline
+from rayrdma.framework.core.client.session import AbandonedCommands, Session
+from rayrdma.framework.core.consensus.entries import Batch, Command, CommandPart, LogShape, MemorySet, Request
+from rayrdma.framework.core.consensus.interface import REFUSE, UPGRADE, Moment, StateMachine
+from rayrdma.framework.core.consensus.log import Replica
+from rayrdma.framework.core.consensus.serving import ClientRequest, ReadCall, Redirect, Response, Server
+from rayrdma.framework.core.consensus.sessions import Sessions, replaced
+from rayrdma.framework.core.consensus.waits import WaitCall, digest_of
 from rayrdma.model.process import Process
 from rayrdma.model.protocol import Failures, Protocol
 from rayrdma.model.quorums import majority
 from rayrdma.model.regions import Record, Region, Value
 from rayrdma.model.tasks import Event, Shortfall
-from rayrdma.replication.client.failover import Failover
-from rayrdma.replication.client.pipeline import Call, Pipeline
-from rayrdma.replication.client.session import AbandonedCommands, Session
-from rayrdma.replication.consensus.entries import Batch, Command, CommandPart, LogShape, MemorySet, Request
-from rayrdma.replication.consensus.interface import REFUSE, UPGRADE, Moment, StateMachine
-from rayrdma.replication.consensus.log import Replica
-from rayrdma.replication.consensus.serving import ClientRequest, ReadCall, Redirect, Response, Server
-from rayrdma.replication.consensus.sessions import Sessions, replaced
-from rayrdma.replication.consensus.waits import WaitCall, digest_of
 
 REQUEST_NOTE, RESULT_NOTE, REFUSED, EXECUTED, DIVERGED = "asked", "told", "refused", "executed", "diverged"
 """The labels of the trace notes that the checks read.

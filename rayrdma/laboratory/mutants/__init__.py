@@ -9,6 +9,7 @@ from __future__ import annotations
 from pathlib import Path
 from types import ModuleType
 
+from rayrdma.framework.core.consensus import leader, log, reads, requests, serving, sessions, snapshots, state, waits
 from rayrdma.laboratory.log_harness import replicated_log
 from rayrdma.laboratory.log_harness.reconfiguration import MovingLog
 from rayrdma.laboratory.log_harness.replicated_log import ReplicatedLog
@@ -23,7 +24,6 @@ from rayrdma.protocols import (
     transmission,
     views,
 )
-from rayrdma.replication.consensus import leader, log, reads, requests, serving, sessions, snapshots, state, waits
 
 from .mutant import Mutant
 

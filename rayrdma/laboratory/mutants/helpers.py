@@ -9,6 +9,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
+from rayrdma.framework.core.consensus.entries import LOG, NOTES_PER_PROCESS, Configure, Entry, SnapshotHeader
+from rayrdma.framework.core.consensus.entries import read_batch as read_batch
+from rayrdma.framework.core.consensus.sessions import AskAgain
 from rayrdma.laboratory.log_harness.replicated_log import ReplicatedLog
 from rayrdma.model.memory import Memory
 from rayrdma.model.outcomes import ACK, NAK
@@ -18,17 +21,14 @@ from rayrdma.model.regions import Region
 from rayrdma.model.tasks import First, Nursery
 from rayrdma.protocols.dissemination import decide_and_tell
 from rayrdma.protocols.protected_memory_paxos import FIRST_LEADER, FIRST_PROPOSAL, SLOTS, Slot
-from rayrdma.replication.consensus.entries import LOG, NOTES_PER_PROCESS, Configure, Entry, SnapshotHeader
-from rayrdma.replication.consensus.entries import read_batch as read_batch
-from rayrdma.replication.consensus.sessions import AskAgain
 
 if TYPE_CHECKING:  # these names must not reach the globals of mutated modules
+    from rayrdma.framework.core.consensus.entries import Batch, MemorySet
+    from rayrdma.framework.core.consensus.leader import Leader
+    from rayrdma.framework.core.consensus.log import Replica
     from rayrdma.model.process import Process
     from rayrdma.model.regions import Value
     from rayrdma.protocols.protected_memory_paxos import ProtectedMemoryPaxos
-    from rayrdma.replication.consensus.entries import Batch, MemorySet
-    from rayrdma.replication.consensus.leader import Leader
-    from rayrdma.replication.consensus.log import Replica
 
 
 class Unfenced(Nursery):

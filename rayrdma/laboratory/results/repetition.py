@@ -20,7 +20,6 @@ from functools import partial
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
 
-from rayrdma.clusters.capacity import NotEnoughMemory, require_bytes
 from rayrdma.clusters.isolation import WorkerCrashed, WorkerOutdated, call_isolated, keeping_idle_worker
 from rayrdma.laboratory.faults.behaviour import Behaviour
 from rayrdma.laboratory.faults.byzantine import resolve_behaviour
@@ -30,6 +29,7 @@ from rayrdma.laboratory.used_files import Digests, have_changed, used_files, wat
 from rayrdma.laboratory.user_files import is_loaded_by_reference
 from rayrdma.model.errors import NotGivingWay, RayrdmaError, UsageError
 from rayrdma.model.protocol import Protocol
+from rayrdma.system.capacity import NotEnoughMemory, require_bytes
 
 T = TypeVar("T")
 Classes = Collection[type[Protocol] | type[Behaviour]]
@@ -158,7 +158,7 @@ def _pickle(run: Callable[[], TraceLines], classes: Classes) -> bytes | None:
         file = io.BytesIO()
         _ReferencePickler(file, classes).dump(run)
         return file.getvalue()
-    from rayrdma.actors.laboratory import by_value  # imported late: needs Linux
+    from rayrdma.actors import by_value  # imported late: needs Linux
 
     try:
         return by_value.dump(run, classes)

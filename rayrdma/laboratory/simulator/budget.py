@@ -15,14 +15,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from time import monotonic
 
-from rayrdma.clusters.capacity import (
+from rayrdma.laboratory.inputs.event_limit import RUN_SHARE
+from rayrdma.system.capacity import (
     NotEnoughMemory,
     bytes_available,
     bytes_below_ulimit,
     format_byte_count,
     private_bytes,
 )
-from rayrdma.laboratory.inputs.event_limit import RUN_SHARE
 
 MEASURE_INTERVAL_S = 0.02
 """The time between two measurements. Nothing allocates more than about 50 MB in that time."""

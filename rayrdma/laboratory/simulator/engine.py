@@ -14,7 +14,6 @@ from typing import Annotated, Any, TypeVar
 
 import msgspec
 
-from rayrdma.clusters.capacity import NotEnoughMemory
 from rayrdma.laboratory.checks.ending import ends_when_finished, ends_with_clients
 from rayrdma.laboratory.checks.registry import has_invariants
 from rayrdma.laboratory.faults.network import Network
@@ -22,6 +21,7 @@ from rayrdma.laboratory.faults.plan import Down, Fault, Pause
 from rayrdma.laboratory.inputs.event_limit import EVENT_LIMIT, MAX_DEFAULT_EVENTS, simulated_event_limit
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.errors import UsageError
+from rayrdma.system.capacity import NotEnoughMemory
 
 from .budget import MemoryBudget, rare_collections
 from .chosen_links import Loses, MessageName

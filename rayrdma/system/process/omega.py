@@ -34,12 +34,12 @@ from itertools import cycle
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
-from rayrdma.actors.process.robust_mutex import RobustMutex
 from rayrdma.model.operations import READ_REGION, WRITE, Kind
 from rayrdma.model.outcomes import NAK
 from rayrdma.model.permissions import everyone
 from rayrdma.model.process import COUNTS_PER_INCARNATION
 from rayrdma.model.regions import Region
+from rayrdma.system.process.robust_mutex import RobustMutex
 from rayrdma.transports.connection import PENDING, Connection
 
 HEARTBEATS = "heartbeats"

@@ -16,7 +16,7 @@ from typing import Any
 import ray
 from ray.experimental.internal_kv import _internal_kv_get
 
-from rayrdma.clusters.needs import Needs
+from rayrdma.system.needs import Needs
 
 TOKEN_AMOUNT = 0.001
 """How much of each resource a bundle takes. The group only has to exist, and reserves next to nothing."""

@@ -23,9 +23,9 @@ from typing import Any
 import ray
 from ray.exceptions import RayError, RuntimeEnvSetupError
 
-from rayrdma.actors.ray_support import fork_server, ray_private
-from rayrdma.actors.ray_support.fork_server import ForkServer
 from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.system.ray_support import fork_server, ray_private
+from rayrdma.system.ray_support.fork_server import ForkServer
 
 OBJECT_STORE_BYTES = 128 * 2**20
 FAST_RETRY_ENVIRONMENT = {

@@ -98,12 +98,12 @@ def serve(listener: socket.socket) -> list[str]:
             arguments, environment, folder = json.load(rest)
         if "ray" not in sys.modules:
             os.environ.update(environment)  # Ray reads its settings once, when it is imported
-            from rayrdma.actors.ray_support import ray_private
+            from rayrdma.system.ray_support import ray_private
 
             # Skip the same slow imports as our driver does.
             ray_private.replace(ray_private.ADD_SERIALIZERS, lambda _: None)
             # Preloads everything that a protocol process needs.
-            importlib.import_module("rayrdma.actors.laboratory.host.process_group")
+            importlib.import_module("rayrdma.actors.host.process_group")
             gc.freeze()  # a garbage collection would write to every object, and so copy the pages that the forks share
         if os.fork() == 0:
             break

@@ -17,8 +17,8 @@ from typing import Any
 import ray
 from ray.experimental.internal_kv import _internal_kv_get, _internal_kv_put
 
-from rayrdma.actors.ray_support.head import get
-from rayrdma.actors.ray_support.nodes import NAMESPACE
+from rayrdma.system.ray_support.head import get
+from rayrdma.system.ray_support.nodes import NAMESPACE
 
 VARIABLE = "PYTHONHASHSEED"
 WORKER_SEED_KEY, RANDOM_SEED_KEY = "hash seed of workers", "hash seed of actors"

@@ -21,7 +21,7 @@ from ray.util.client import ray as client
 
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.process_state import per_process_cache
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.steady_clock import monotonic
 from rayrdma.transports.endpoints import host_and_port
 
 HEAD_REFUSED_TIMEOUT_S, HEAD_SILENT_TIMEOUT_S = 2.0, 10.0

@@ -12,8 +12,8 @@ from contextvars import ContextVar
 from functools import partial, wraps
 from typing import Any, TypeVar
 
-from rayrdma.actors.ray_support.head import head
-from rayrdma.actors.ray_support.ray_private import EXPORT_FUNCTION, find
+from rayrdma.system.ray_support.head import head
+from rayrdma.system.ray_support.ray_private import EXPORT_FUNCTION, find
 
 T = TypeVar("T")
 _ANSWERS: ContextVar[HeadAnswers] = ContextVar("the answers of Ray's head for code that must not wait for it")

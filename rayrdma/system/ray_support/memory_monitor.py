@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from rayrdma.clusters.capacity import bytes_available
+from rayrdma.system.capacity import bytes_available
 
 DEFAULT_THRESHOLD = 0.95
 """Ray's default for the share of a node's memory above which it kills workers."""

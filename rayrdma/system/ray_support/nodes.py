@@ -16,10 +16,10 @@ from ray.util import list_named_actors
 from ray.util.client import ray as client
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from rayrdma.actors.ray_support.head import head
-from rayrdma.actors.ray_support.ray_private import DRAINING_NODES, find
-from rayrdma.clusters.needs import ANY, Needs, Node
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.system.needs import ANY, Needs, Node
+from rayrdma.system.ray_support.head import head
+from rayrdma.system.ray_support.ray_private import DRAINING_NODES, find
 
 NAMESPACE = "rayrdma"
 

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 from ray.experimental.internal_kv import _internal_kv_del, _internal_kv_get, _internal_kv_put
 
-from rayrdma.actors.ray_support.head import head
-from rayrdma.actors.ray_support.nodes import NAMESPACE
+from rayrdma.system.ray_support.head import head
+from rayrdma.system.ray_support.nodes import NAMESPACE
 
 
 def record_spread(instance_id: str, nodes: Sequence[str]) -> None:

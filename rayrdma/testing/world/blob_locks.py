@@ -6,10 +6,10 @@ import os
 from collections import defaultdict
 from weakref import WeakKeyDictionary
 
-from rayrdma.replication.blobs.blob import PrivateMapping
 from rayrdma.testing.world.kernel import Kernel, Process
 from rayrdma.testing.world.linker import Linker
 from rayrdma.transports import blob_files
+from rayrdma.transports.blobs.blob import PrivateMapping
 
 
 class BlobLocks:

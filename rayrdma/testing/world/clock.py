@@ -13,10 +13,10 @@ from threading import get_ident
 from types import BuiltinFunctionType
 from typing import Any
 
-from rayrdma import steady_clock
-from rayrdma.actors.replicated.common import core_sharing
-from rayrdma.actors.replicated.determinism import clock as method_clock
-from rayrdma.actors.replicated.replica import clock as replica_clock
+from rayrdma.framework.common import core_sharing
+from rayrdma.framework.determinism import clock as method_clock
+from rayrdma.framework.replica import clock as replica_clock
+from rayrdma.system import steady_clock
 from rayrdma.testing.world import real_time
 from rayrdma.testing.world.kernel import Kernel
 from rayrdma.testing.world.linker import Linker

@@ -10,11 +10,11 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, NoReturn
 
+from rayrdma.framework.storage import folder
+from rayrdma.framework.storage.bucket import Bucket
+from rayrdma.framework.storage.mounts import check_mount
+from rayrdma.framework.storage.paths import is_bucket, normalize_storage_path
 from rayrdma.model.errors import UsageError
-from rayrdma.storage import folder
-from rayrdma.storage.bucket import Bucket
-from rayrdma.storage.mounts import check_mount
-from rayrdma.storage.paths import is_bucket, normalize_storage_path
 from rayrdma.testing.world.clock import START_OF_TIME_NS
 from rayrdma.testing.world.kernel import Kernel
 from rayrdma.testing.world.linker import Linker

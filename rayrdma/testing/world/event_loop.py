@@ -14,7 +14,7 @@ from select import POLLIN, POLLOUT
 from threading import get_ident
 from typing import Any, TypeVar, TypeVarTuple
 
-from rayrdma.actors.replicated.common.loop_thread import LoopThread
+from rayrdma.framework.common.loop_thread import LoopThread
 from rayrdma.model.errors import UsageError
 from rayrdma.testing.world.kernel import Kernel
 from rayrdma.testing.world.linker import Linker

@@ -13,14 +13,14 @@ from collections.abc import Callable, Iterator, MutableMapping
 from pathlib import Path
 from typing import NoReturn
 
-from rayrdma.actors.process import omega
-from rayrdma.actors.process.robust_mutex import RobustMutex
-from rayrdma.actors.replicated.common.cpu_wait import run_queue_waits_ns
-from rayrdma.actors.replicated.common.forked_call import fork_call, fork_paused_call
-from rayrdma.actors.replicated.hosting.replica_actor import release_free_heap
-from rayrdma.actors.replicated.node.ray_user import trust_ray_user
-from rayrdma.clusters.capacity import bytes_available, private_bytes
+from rayrdma.framework.common.cpu_wait import run_queue_waits_ns
+from rayrdma.framework.common.forked_call import fork_call, fork_paused_call
+from rayrdma.framework.hosting.replica_actor import release_free_heap
+from rayrdma.framework.node.ray_user import trust_ray_user
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.system.capacity import bytes_available, private_bytes
+from rayrdma.system.process import omega
+from rayrdma.system.process.robust_mutex import RobustMutex
 from rayrdma.testing.world.blob_locks import BlobLocks
 from rayrdma.testing.world.kernel import Fiber, Kernel, Node, Process
 from rayrdma.testing.world.linker import Linker, NotSimulated

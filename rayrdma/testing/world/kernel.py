@@ -19,8 +19,8 @@ from typing import Any, Protocol
 
 from greenlet import GreenletExit, getcurrent, greenlet
 
+from rayrdma.framework.core.state_machine.events import get_hook, set_hook
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.state_machine.events import get_hook, set_hook
 
 CLOCK_READ_NS = 1_000
 """Reading a clock takes this long, so that a loop that polls the clock ends."""

@@ -21,14 +21,15 @@ from rayrdma.process_state import DECLARED
 from rayrdma.testing.world.kernel import Kernel, Process
 
 LINKED_PACKAGES = (
-    *("rayrdma.actors.replicated", "rayrdma.actors.process", "rayrdma.actors.ray_support"),
-    *("rayrdma.replication", "rayrdma.storage", "rayrdma.transports.shm"),
+    *("rayrdma.framework", "rayrdma.system.process", "rayrdma.system.ray_support"),
+    *("rayrdma.transports.blobs", "rayrdma.transports.shm"),
 )
+UNLINKED = "rayrdma.framework.ui", "rayrdma.framework.earlier.snapshot_folder"
+"""The prefixes of the modules in those packages that no actor runs."""
 LINKED_MODULES = (
     *(f"rayrdma.transports.{name}" for name in ("ownership", "sealed", "service", "tcp", "wire_format")),
     *(f"rayrdma.transports.{name}" for name in ("local_socket", "message_stream", "shared_space")),
-    "rayrdma.clusters.needs",
-    "rayrdma.legacy",
+    "rayrdma.system.needs",
 )
 _MISSING = object()
 
@@ -64,7 +65,7 @@ def framework_modules() -> tuple[ModuleType, ...]:
         names += (
             found.name for found in pkgutil.walk_packages(importlib.import_module(package).__path__, f"{package}.")
         )
-    return tuple(map(importlib.import_module, names))
+    return tuple(importlib.import_module(name) for name in names if not name.startswith(UNLINKED))
 
 
 class Linker:

@@ -21,17 +21,17 @@ from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary
 import cloudpickle
 import ray.cloudpickle
 
-from rayrdma.actors.replicated.code import bundle
-from rayrdma.actors.replicated.code.bundle import ClassCode, ModuleSource
-from rayrdma.actors.replicated.code.importer import BundleImporter
-from rayrdma.actors.replicated.code.packages import is_installed
-from rayrdma.actors.replicated.code.shipped_modules import SourceLoader
-from rayrdma.replication.blobs.pickles import without_buffers
-from rayrdma.replication.serde.calls import may_import
-from rayrdma.replication.serde.records import is_primitive
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.code import bundle
+from rayrdma.framework.code.bundle import ClassCode, ModuleSource
+from rayrdma.framework.code.importer import BundleImporter
+from rayrdma.framework.code.packages import is_installed
+from rayrdma.framework.code.shipped_modules import SourceLoader
+from rayrdma.framework.core.serde.calls import may_import
+from rayrdma.framework.core.serde.records import is_primitive
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
 from rayrdma.testing.world.kernel import Kernel, Process
 from rayrdma.testing.world.linker import Linker
+from rayrdma.transports.blobs.pickles import without_buffers
 
 _STARTED_AT = bundle._process_start_time()
 """When the real process started. It is compared with the times of real files, so it must not come from virtual time."""

@@ -19,29 +19,29 @@ from ray.remote_function import RemoteFunction
 from ray.util import metrics
 from ray.util.client import ray as ray_client
 
-from rayrdma.actors.ray_support import ray_private
-from rayrdma.actors.ray_support.hash_seed import read_worker_seed
-from rayrdma.actors.ray_support.nodes import run_on_nodes
-from rayrdma.actors.replicated.caller.remote import ray_hooks, waiting, without_hooks
-from rayrdma.actors.replicated.code.ray_guard import (
+from rayrdma.framework.caller.remote import ray_hooks, waiting, without_hooks
+from rayrdma.framework.code.ray_guard import (
     install_ray_guard,
     redirected,
     refuse_skipped_calls,
     replacement_for,
 )
-from rayrdma.actors.replicated.code.worker_setup import export_worker_setup
-from rayrdma.actors.replicated.common.threads import prepare_for_shutdown
-from rayrdma.actors.replicated.directory.ray_proxy import (
+from rayrdma.framework.code.worker_setup import export_worker_setup
+from rayrdma.framework.common.threads import prepare_for_shutdown
+from rayrdma.framework.core.state_machine.context import in_replicated_method
+from rayrdma.framework.directory.ray_proxy import (
     check_ray_name_is_free,
     hook_ray_kill,
     kill_replicated,
     publish_proxy,
     withdraw_proxy,
 )
-from rayrdma.actors.replicated.outside.aliases import alias_of
-from rayrdma.clusters.needs import NODE_ID_LABEL
+from rayrdma.framework.outside.aliases import alias_of
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.state_machine.context import in_replicated_method
+from rayrdma.system.needs import NODE_ID_LABEL
+from rayrdma.system.ray_support import ray_private
+from rayrdma.system.ray_support.hash_seed import read_worker_seed
+from rayrdma.system.ray_support.nodes import run_on_nodes
 from rayrdma.testing.world import ray_handles, ray_objects, ray_user_code, ray_worker_setup
 from rayrdma.testing.world.kernel import Kernel
 from rayrdma.testing.world.linker import Linker, framework_modules

@@ -6,11 +6,11 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
-from rayrdma.actors.replicated.outside.handles import reduce_handle
+from rayrdma.framework.core.serde.references import RAY_REDUCERS
+from rayrdma.framework.core.state_machine.context import forbid_call_in_method
+from rayrdma.framework.core.state_machine.methods import RAY_METHODS
+from rayrdma.framework.outside.handles import reduce_handle
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.serde.references import RAY_REDUCERS
-from rayrdma.replication.state_machine.context import forbid_call_in_method
-from rayrdma.replication.state_machine.methods import RAY_METHODS
 from rayrdma.testing.world import ray_objects
 from rayrdma.testing.world.kernel import Kernel
 from rayrdma.testing.world.linker import NotSimulated

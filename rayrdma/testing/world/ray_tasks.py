@@ -15,8 +15,8 @@ from typing import Any
 import cloudpickle
 from ray.exceptions import RaySystemError, RayTaskError, TaskCancelledError
 
-from rayrdma.actors.replicated.caller.remote.object_ref import task_argument
-from rayrdma.replication.state_machine.methods import RAY_METHODS
+from rayrdma.framework.caller.remote.object_ref import task_argument
+from rayrdma.framework.core.state_machine.methods import RAY_METHODS
 from rayrdma.testing.world.kernel import Kernel, Process, WaitQueue
 from rayrdma.testing.world.ray_objects import SimulatedObjectRef, check_simulated
 from rayrdma.testing.world.ray_worker_setup import set_up_worker

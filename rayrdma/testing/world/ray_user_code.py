@@ -9,11 +9,11 @@ from typing import Any
 
 from ray.exceptions import TaskCancelledError, WorkerCrashedError
 
-from rayrdma.actors.ray_support.head_requests import ask_head
-from rayrdma.actors.ray_support.ray_private import ActorFacts, MethodFacts, accepts_number
+from rayrdma.framework.core.state_machine.methods import RAY_METHODS
 from rayrdma.lazy_annotations import signature_of
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.state_machine.methods import RAY_METHODS
+from rayrdma.system.ray_support.head_requests import ask_head
+from rayrdma.system.ray_support.ray_private import ActorFacts, MethodFacts, accepts_number
 from rayrdma.testing.world.kernel import Kernel
 from rayrdma.testing.world.ray_control_store import current_worker
 from rayrdma.testing.world.ray_handles import SIMULATED_OPTIONS, SimulatedActorClass, SimulatedActorHandle

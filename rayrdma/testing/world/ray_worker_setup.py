@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from zlib import crc32
 
-from rayrdma.actors.replicated.code.bundle import ClassCode, check_same_modules, read_code
-from rayrdma.actors.replicated.code.importer import BundleImporter
+from rayrdma.framework.code.bundle import ClassCode, check_same_modules, read_code
+from rayrdma.framework.code.importer import BundleImporter
+from rayrdma.framework.core.consensus.interface import CodeUnavailable
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.interface import CodeUnavailable
 from rayrdma.testing.world.kernel import Kernel
 from rayrdma.testing.world.ray_control_store import current_worker
 

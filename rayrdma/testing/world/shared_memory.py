@@ -21,7 +21,7 @@ from types import SimpleNamespace
 from typing import Any, ClassVar
 from weakref import WeakValueDictionary
 
-from rayrdma.actors.process.sweeper import create_swept_directory
+from rayrdma.system.process.sweeper import create_swept_directory
 from rayrdma.testing.world.clock import START_OF_TIME_NS
 from rayrdma.testing.world.kernel import FIRST_DESCRIPTOR, Kernel, Node, WaitQueue
 from rayrdma.testing.world.linker import Linker, framework_modules

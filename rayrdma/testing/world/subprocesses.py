@@ -12,7 +12,7 @@ from subprocess import CompletedProcess
 
 import cloudpickle
 
-from rayrdma.actors.replicated.common import subprocess_call
+from rayrdma.framework.common import subprocess_call
 from rayrdma.testing.world.kernel import Kernel, Process, Timer, WaitQueue
 from rayrdma.testing.world.linker import Linker
 

@@ -10,7 +10,7 @@ from itertools import count
 from random import Random
 from select import POLLERR, POLLHUP, POLLIN, POLLOUT
 
-from rayrdma.linux_constants import TCP_USER_TIMEOUT
+from rayrdma.system.linux_constants import TCP_USER_TIMEOUT
 from rayrdma.testing.world.kernel import Kernel, Node, Process, Timer
 from rayrdma.testing.world.sockets import Socket
 from rayrdma.testing.world.volatile_disk import os_error

@@ -12,11 +12,11 @@ from typing import ClassVar, Self
 
 import ray
 
-from rayrdma.actors.replicated.common import scheduler
-from rayrdma.actors.replicated.determinism.install import install, installed, record_variables
-from rayrdma.actors.replicated.determinism.torch_generator import dedicate_process, shares_generator
+from rayrdma.framework.common import scheduler
+from rayrdma.framework.core.consensus.invariants import InvariantBroken
+from rayrdma.framework.determinism.install import install, installed, record_variables
+from rayrdma.framework.determinism.torch_generator import dedicate_process, shares_generator
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.invariants import InvariantBroken
 from rayrdma.testing.world import clock, signals, threads
 from rayrdma.testing.world.disk import Disk
 from rayrdma.testing.world.host import Host

@@ -17,7 +17,7 @@ from typing import Any
 import msgspec
 
 from rayrdma.model.regions import ENCODE, Piece
-from rayrdma.replication.blobs.blob import MIN_BLOB_BYTES, Blob, NewBlob, old_id_of, split_into_blobs, with_file
+from rayrdma.transports.blobs.blob import MIN_BLOB_BYTES, Blob, NewBlob, old_id_of, split_into_blobs, with_file
 
 BUNDLE_PREFIX = b"\xc1blobs1"
 """Neither MessagePack nor a pickle starts with the first of these bytes. The last one is the format's version."""

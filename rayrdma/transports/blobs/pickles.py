@@ -13,8 +13,8 @@ from io import BufferedReader, BytesIO, RawIOBase
 from typing import Any
 
 from rayrdma.model.regions import Piece
-from rayrdma.replication.blobs.blob import MIN_BLOB_BYTES, Blob, NewBlob, private_copy, split_into_blobs
-from rayrdma.replication.blobs.bundle import Bundle, as_bundle, is_bundle, new_bundle
+from rayrdma.transports.blobs.blob import MIN_BLOB_BYTES, Blob, NewBlob, private_copy, split_into_blobs
+from rayrdma.transports.blobs.bundle import Bundle, as_bundle, is_bundle, new_bundle
 
 _SIZE_BYTES = {
     **dict.fromkeys((pickle.BYTEARRAY8, pickle.BINBYTES8, pickle.BINUNICODE8), 8),

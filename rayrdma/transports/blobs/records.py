@@ -7,8 +7,8 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from rayrdma.replication.blobs.blob import MIN_BLOB_BYTES, NewBlob, id_of, old_id_of
-from rayrdma.replication.blobs.bundle import BUNDLE_PREFIX, Bundle, as_bundle, new_bundle
+from rayrdma.transports.blobs.blob import MIN_BLOB_BYTES, NewBlob, id_of, old_id_of
+from rayrdma.transports.blobs.bundle import BUNDLE_PREFIX, Bundle, as_bundle, new_bundle
 
 T = TypeVar("T")
 

@@ -8,15 +8,15 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.ray_support.nodes import NAMESPACE
-from rayrdma.actors.replicated.api.cluster_status import collect_statuses
-from rayrdma.actors.replicated.caller.refs.actor_ref import find_running_actor
-from rayrdma.actors.replicated.directory.namespaces import running_actor_names
-from rayrdma.actors.replicated.persistence.pool_replay import POOL_NAME_PREFIX
 from rayrdma.cli import COMMANDS
-from tests.actors.leftovers import actors, wait_for, wait_until_gone
+from rayrdma.framework.api.cluster_status import collect_statuses
+from rayrdma.framework.caller.refs.actor_ref import find_running_actor
+from rayrdma.framework.directory.namespaces import running_actor_names
+from rayrdma.framework.persistence.pool_replay import POOL_NAME_PREFIX
+from rayrdma.system.ray_support.nodes import NAMESPACE
 from tests.cli.actors.workshop import BLOB, Shelf, Worker, Workshop, edition
 from tests.cli.command import Command
+from tests.leftovers import actors, wait_for, wait_until_gone
 
 COVERED = {
     *("status", "calls", "cancel", "forget", "show", "stop", "resume"),

@@ -7,8 +7,8 @@ import pytest
 
 import rayrdma
 from rayrdma.version import VERSION
-from tests.actors.replicated.api.orders import abandon, create
 from tests.cli.command import Command
+from tests.framework.api.orders import abandon, create
 
 HOSTILE = "[bold]<b>\x1b[2J\n\u202e"
 ESCAPED = r"[bold]<b>\x1b[2J\n\u202e"
@@ -16,7 +16,7 @@ ESCAPED = r"[bold]<b>\x1b[2J\n\u202e"
 
 @pytest.fixture
 def command(world, capsys, monkeypatch):
-    monkeypatch.setattr("rayrdma.actors.ray_support.cluster.ray_session", nullcontext)
+    monkeypatch.setattr("rayrdma.system.ray_support.cluster.ray_session", nullcontext)
     return Command(capsys)
 
 

@@ -9,7 +9,7 @@ from collections import Counter
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.actors.leftovers import actors
+from tests.leftovers import actors
 
 MEMORY, FILES, THREADS, SHARED_MEMORY = "memory, MB", "open files", "threads", "/dev/shm, MB"
 LOG_DIRECTORY = re.compile(r"/dev/shm/rayrdma-[^/\s]+")

@@ -31,11 +31,11 @@ from ray.exceptions import GetTimeoutError
 
 import rayrdma
 from rayrdma.laboratory.bench.ports import free_port
-from tests.actors import heads
-from tests.actors.leftovers import MARK, wait_for
+from tests import heads
 from tests.examples.shop.gauges import FILES, MEMORY, SHARED_MEMORY, THREADS, read_gauges
 from tests.examples.shop.payments import payment_service
 from tests.examples.shop.releases import EXAMPLE, read_requests
+from tests.leftovers import MARK, wait_for
 from tests.ray_home import use_ray_home
 
 MAX_RATIO = 1.2
@@ -218,7 +218,7 @@ def main() -> None:
     parser.add_argument("--minutes", type=float, default=20)
     minutes = parser.parse_args().minutes
     mark = secrets.token_hex(4)
-    folder = Path(tempfile.mkdtemp(prefix=f"rr-{mark}-", dir="/tmp"))  # `tests.actors.leftovers` looks for this name
+    folder = Path(tempfile.mkdtemp(prefix=f"rr-{mark}-", dir="/tmp"))  # `tests.leftovers` looks for this name
     print(f"a failed run leaves its logs and records in {folder}", flush=True)
     os.environ.update(heads.authenticate(folder))  # Ray reads this when it is imported, so the driver is a new process
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as driver:

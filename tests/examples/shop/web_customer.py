@@ -13,7 +13,7 @@ from typing import Any
 
 import httpx
 
-from tests.actors.leftovers import wait_for
+from tests.leftovers import wait_for
 
 TIMEOUT_S = 300
 INTERVAL_S = 1.0

@@ -9,10 +9,10 @@ import ray
 from ray.exceptions import GetTimeoutError, TaskCancelledError
 
 import rayrdma
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
-from rayrdma.actors.replicated.caller.remote.ray_hooks import SWITCH
-from rayrdma.actors.replicated.node.errors import MajorityLost
-from rayrdma.replication.coroutines import scheduler, tail
+from rayrdma.framework.caller.refs.actor_ref import ActorRef
+from rayrdma.framework.caller.remote.ray_hooks import SWITCH
+from rayrdma.framework.core.coroutines import scheduler, tail
+from rayrdma.framework.node.errors import MajorityLost
 from rayrdma.testing import SimulatedCluster
 from rayrdma.testing.world.world import World
 from tests.simulated import in_client, restart_cluster

@@ -6,9 +6,9 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.replicated.caller.remote import channel
-from rayrdma.actors.replicated.caller.remote.ray_hooks import SWITCH
-from rayrdma.replication.coroutines import back_pressure, scheduler
+from rayrdma.framework.caller.remote import channel
+from rayrdma.framework.caller.remote.ray_hooks import SWITCH
+from rayrdma.framework.core.coroutines import back_pressure, scheduler
 from rayrdma.testing.world.world import World
 
 

@@ -5,7 +5,7 @@ import ray
 
 import rayrdma
 from rayrdma import CallCancelled, UnknownCall, UsageError, call_result, forget_calls, list_calls
-from tests.actors.replicated.api.orders import abandon, create
+from tests.framework.api.orders import abandon, create
 
 pytestmark = pytest.mark.world
 RECEIPT = {"order": "a", "run": 1}

@@ -7,14 +7,13 @@ import ray
 from msgspec.structs import replace
 
 import rayrdma
-from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.interface import TRANSACTION, Moment
-from rayrdma.replication.pools.members import POOLED_REF_MODULE
-from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.context import call_within_pool
-from rayrdma.replication.state_machine.outbox import Outbox
-from rayrdma.replication.state_machine.outbox_records import (
+from rayrdma.framework.core.consensus.interface import TRANSACTION, Moment
+from rayrdma.framework.core.pools.members import POOLED_REF_MODULE
+from rayrdma.framework.core.serde.calls import pack, unpack
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.context import call_within_pool
+from rayrdma.framework.core.state_machine.outbox import Outbox
+from rayrdma.framework.core.state_machine.outbox_records import (
     ITSELF,
     OUTBOX_PREFIX,
     Collect,
@@ -23,7 +22,8 @@ from rayrdma.replication.state_machine.outbox_records import (
     Receive,
     Receiver,
 )
-from tests.actors.outbox import OutboxHarness
+from rayrdma.model.regions import ENCODE
+from tests.framework.outbox import OutboxHarness
 
 OTHER, TASK = Receiver("other"), Receiver(f"{__name__}.task", plain=True)
 

@@ -7,7 +7,7 @@ import ray
 
 import rayrdma
 from rayrdma import cancel_call, list_calls
-from rayrdma.replication.coroutines import scheduler
+from rayrdma.framework.core.coroutines import scheduler
 from rayrdma.version import FORMAT
 
 pytestmark = pytest.mark.world

@@ -8,7 +8,7 @@ import ray
 
 import rayrdma
 from rayrdma import UnknownCall, UsageError, cancel_call, describe_call, list_calls, show_state, stop_actor
-from tests.actors.replicated.api.orders import Orders, abandon, create
+from tests.framework.api.orders import Orders, abandon, create
 
 pytestmark = pytest.mark.world
 
@@ -122,7 +122,7 @@ def test_a_cancellation_reaches_what_a_call_awaits(simulated_cluster, how):
     call, *shielded = list_calls(front)
     assert [each.awaits for each in shielded or [call]] == ["back.place"]
     assert (call.awaits == "a shielded task") == (how == "shield")
-    assert call.location.startswith("tests/actors/replicated/api/orders.py:")
+    assert call.location.startswith("tests/framework/api/orders.py:")
     assert cancel_call(front, call.id).state == "cancelled"
     with pytest.raises(rayrdma.CallCancelled):
         ray.get(reference)
@@ -232,7 +232,7 @@ def test_an_error_that_call_result_waits_for_is_collected(simulated_cluster):
 def test_a_look_that_fails_leaves_the_replicas_alone(simulated_cluster, monkeypatch):
     orders = create()
     orders.start("a")
-    monkeypatch.setattr("rayrdma.replication.inspection.calls.stack_of", lambda task: 1 / 0)
+    monkeypatch.setattr("rayrdma.framework.core.inspection.calls.stack_of", lambda task: 1 / 0)
     with pytest.raises(ZeroDivisionError):
         list_calls(orders)
     assert [replica.trouble for replica in orders.status().replicas.values()] == [""] * 3

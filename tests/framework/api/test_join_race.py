@@ -6,10 +6,10 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.replicated.api import upgrade
-from rayrdma.actors.replicated.caller.call_router import CallRouter
-from rayrdma.actors.replicated.caller.refs.gateway_selector import GatewaySelector
-from rayrdma.actors.replicated.caller.refs.ray_actors import gateways_of
+from rayrdma.framework.api import upgrade
+from rayrdma.framework.caller.call_router import CallRouter
+from rayrdma.framework.caller.refs.gateway_selector import GatewaySelector
+from rayrdma.framework.caller.refs.ray_actors import gateways_of
 from rayrdma.version import FORMAT
 from tests.simulation.actors import ledger_class
 

@@ -12,7 +12,7 @@ import pytest
 import ray
 
 import rayrdma
-from tests.actors.replicated.outside.callees import Office, Plain, create
+from tests.framework.outside.callees import Office, Plain, create
 
 everywhere = pytest.mark.parametrize("pool", [None, "pool"])
 

@@ -8,8 +8,8 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.ray_support.nodes import actor_names
-from tests.actors.leftovers import wait_for
+from rayrdma.system.ray_support.nodes import actor_names
+from tests.leftovers import wait_for
 
 pytestmark = [pytest.mark.live, pytest.mark.slow, pytest.mark.usefixtures("on_ray")]
 
@@ -46,7 +46,7 @@ def test_ten_processes_that_race_run_the_constructor_once(tmp_path):
 @pytest.mark.parametrize("pool", [None, "club"])
 def test_the_runtime_context_has_one_id_and_name(tmp_path, monkeypatch, pool):
     # On a slow host, the kill below would take so long that the handle probes its actor anyway.
-    monkeypatch.setattr("rayrdma.actors.replicated.caller.call_router.PROBE_AFTER_IDLE_S", 3600)
+    monkeypatch.setattr("rayrdma.framework.caller.call_router.PROBE_AFTER_IDLE_S", 3600)
 
     def identity():
         context = ray.get_runtime_context()

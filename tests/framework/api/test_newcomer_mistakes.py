@@ -12,10 +12,10 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.replicated.api.transactions import _common_pool
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
-from rayrdma.actors.replicated.caller.refs.pooled_ref import PooledRef
 from rayrdma.cli import main
+from rayrdma.framework.api.transactions import _common_pool
+from rayrdma.framework.caller.refs.actor_ref import ActorRef
+from rayrdma.framework.caller.refs.pooled_ref import PooledRef
 
 REPLICATED = pytest.mark.parametrize(
     "replicated", [rayrdma.replicated, rayrdma.replicated(replicas=5)], ids=["bare", "with options"]

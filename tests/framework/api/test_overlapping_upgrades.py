@@ -6,11 +6,11 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.api import upgrade
-from rayrdma.actors.replicated.directory.name_lock import LEASE_S, NameLock
+from rayrdma.framework.api import upgrade
+from rayrdma.framework.core.consensus.interface import UPGRADE
+from rayrdma.framework.core.pools.member_record import PooledClass
+from rayrdma.framework.directory.name_lock import LEASE_S, NameLock
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.interface import UPGRADE
-from rayrdma.replication.pools.member_record import PooledClass
 
 MIGRATE = """
 def migrate(cls, old):

@@ -21,7 +21,7 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy, Place
 import rayrdma
 
 pytestmark = pytest.mark.live
-GUIDE = Path(__file__).parents[4] / "docs/guides/migrating.md"
+GUIDE = Path(__file__).parents[3] / "docs/guides/migrating.md"
 
 
 class Full(Exception):

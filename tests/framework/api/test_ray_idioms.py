@@ -18,8 +18,8 @@ import ray
 from ray.exceptions import GetTimeoutError, RayActorError, TaskCancelledError
 
 import rayrdma
-from rayrdma.actors.replicated.caller.remote import sender, worker_exit
-from tests.actors.leftovers import wait_for
+from rayrdma.framework.caller.remote import sender, worker_exit
+from tests.leftovers import wait_for
 
 pytestmark = [pytest.mark.live, pytest.mark.slow, pytest.mark.usefixtures("on_ray")]
 

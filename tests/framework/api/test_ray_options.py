@@ -11,9 +11,9 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 import rayrdma
 from rayrdma import UsageError
-from rayrdma.actors.ray_support import nodes
-from rayrdma.actors.replicated.spec.ray_options import ACTOR_OPTIONS, CALL_OPTIONS
-from tests.actors.replicated.api.test_ray_api import GUIDE, outcome, wait_for
+from rayrdma.framework.spec.ray_options import ACTOR_OPTIONS, CALL_OPTIONS
+from rayrdma.system.ray_support import nodes
+from tests.framework.api.test_ray_api import GUIDE, outcome, wait_for
 
 POOLS = pytest.mark.parametrize("pool", [None, "pool"], ids=["alone", "pooled"])
 

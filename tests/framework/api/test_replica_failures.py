@@ -12,12 +12,12 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.process import omega
-from rayrdma.actors.replicated.api.decorator import Handle
-from rayrdma.actors.replicated.spec.status import ReplicaStatus
+from rayrdma.framework.api.decorator import Handle
+from rayrdma.framework.core.serde.calls import MethodError
+from rayrdma.framework.spec.status import ReplicaStatus
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.serde.calls import MethodError
-from tests.actors.leftovers import wait_for
+from rayrdma.system.process import omega
+from tests.leftovers import wait_for
 from tests.simulated import in_client
 
 

@@ -23,17 +23,17 @@ import ray
 from ray.exceptions import ActorDiedError, GetTimeoutError, TaskCancelledError
 
 import rayrdma
-from rayrdma.actors.replicated.api.decorator import Handle
-from rayrdma.actors.replicated.caller.refs.ray_actors import gateways_of
-from rayrdma.actors.replicated.caller.remote import handle_queue
-from rayrdma.actors.replicated.caller.sessions.placement_dialers import RemoteDialer
-from rayrdma.actors.replicated.hosting import health
-from rayrdma.actors.replicated.spec.status import ReplicaStatus, tolerated_node_losses
 from rayrdma.cli import main
+from rayrdma.framework.api.decorator import Handle
+from rayrdma.framework.caller.refs.ray_actors import gateways_of
+from rayrdma.framework.caller.remote import handle_queue
+from rayrdma.framework.caller.sessions.placement_dialers import RemoteDialer
+from rayrdma.framework.hosting import health
+from rayrdma.framework.spec.status import ReplicaStatus, tolerated_node_losses
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.testing.world.ray_objects import SimulatedObjectRef
 from rayrdma.version import FORMAT, VERSION
-from tests.actors.leftovers import wait_for
+from tests.leftovers import wait_for
 from tests.simulated import in_client
 
 
@@ -101,7 +101,7 @@ def test_it_is_used_as_a_ray_actor(on_ray: str, tally: Handle, monkeypatch: pyte
     with pytest.raises(UsageError, match=r"'tally' is the name of a tests.*\.Tally, not of a tests.*\.Other; use"):
         Other.options(name="tally", get_if_exists=True).remote()
     for module, name, other in ("caller.refs.gateway_selector", "FORMAT", 9), ("spec.actor_spec", "VERSION", "9.1"):
-        monkeypatch.setattr(f"rayrdma.actors.replicated.{module}.{name}", other)
+        monkeypatch.setattr(f"rayrdma.framework.{module}.{name}", other)
     refusal = rf"^'tally' runs on rayrdma {VERSION} \(format {FORMAT}\), but this process has 9\.1 "
     with pytest.raises(EnvironmentProblem, match=refusal):
         rayrdma.get_actor("tally")

@@ -5,12 +5,12 @@ import math
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.caller.refs.pooled_ref import pool_of
-from rayrdma.actors.replicated.directory.create import leave_pool
-from rayrdma.actors.replicated.persistence import backups
-from rayrdma.actors.replicated.persistence.pool_replay import read_export
-from rayrdma.replication.pools.pool_machine import EXPORT_MEMBER
-from rayrdma.replication.state_machine.methods import BY_STATE_MARKER
+from rayrdma.framework.caller.refs.pooled_ref import pool_of
+from rayrdma.framework.core.pools.pool_machine import EXPORT_MEMBER
+from rayrdma.framework.core.state_machine.methods import BY_STATE_MARKER
+from rayrdma.framework.directory.create import leave_pool
+from rayrdma.framework.persistence import backups
+from rayrdma.framework.persistence.pool_replay import read_export
 
 
 class Tally:

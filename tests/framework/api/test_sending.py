@@ -9,12 +9,11 @@ import ray
 
 import rayrdma
 from rayrdma import UsageError
-from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.interface import READ_MOMENT, UPGRADE, Moment, StateTooLarge
-from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.atomic import AtomicMachine
-from rayrdma.replication.state_machine.outbox_records import (
+from rayrdma.framework.core.consensus.interface import READ_MOMENT, UPGRADE, Moment, StateTooLarge
+from rayrdma.framework.core.serde.calls import pack, unpack
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.atomic import AtomicMachine
+from rayrdma.framework.core.state_machine.outbox_records import (
     ITSELF,
     OUTBOX_PREFIX,
     Collect,
@@ -23,8 +22,9 @@ from rayrdma.replication.state_machine.outbox_records import (
     Receipt,
     Receive,
 )
+from rayrdma.model.regions import ENCODE
 from rayrdma.version import FORMAT
-from tests.replication.pool_members import LedActor
+from tests.framework.core.pool_members import LedActor
 
 
 class Diary:
@@ -116,7 +116,7 @@ def test_the_trial_of_a_call_sends_nothing_and_neither_does_a_call_that_is_rolle
 
 
 def test_messages_do_not_multiply_for_ever(monkeypatch):
-    monkeypatch.setattr("rayrdma.replication.state_machine.context.MAX_PENDING_MESSAGES", 50)
+    monkeypatch.setattr("rayrdma.framework.core.state_machine.context.MAX_PENDING_MESSAGES", 50)
     post = Post()
     with pytest.raises(UsageError, match="this actor already has 50 pending messages"):
         post.call("do", lambda self: [rayrdma.send(self.note, each) for each in count()])

@@ -3,10 +3,10 @@
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.hosting import status_collection
-from rayrdma.actors.replicated.hosting.verbs_host import VerbsHost
-from rayrdma.actors.replicated.spec.actor_spec import VerbsUnavailable
-from rayrdma.actors.replicated.spec.status import Failure
+from rayrdma.framework.hosting import status_collection
+from rayrdma.framework.hosting.verbs_host import VerbsHost
+from rayrdma.framework.spec.actor_spec import VerbsUnavailable
+from rayrdma.framework.spec.status import Failure
 from rayrdma.testing import SimulatedCluster
 
 pytestmark = pytest.mark.world

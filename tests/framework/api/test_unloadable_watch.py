@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from rayrdma.actors.replicated.api.handle import Handle
-from rayrdma.actors.replicated.caller.refs.pooled_ref import PooledRef
-from rayrdma.actors.replicated.spec.arguments import pack_checked_arguments
-from rayrdma.replication.consensus.waits import WaitCall
-from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.serde.calls import pack_exception
-from rayrdma.replication.serde.references import noting_pending
+from rayrdma.framework.api.handle import Handle
+from rayrdma.framework.caller.refs.pooled_ref import PooledRef
+from rayrdma.framework.core.consensus.waits import WaitCall
+from rayrdma.framework.core.pools.member_table import NotHere
+from rayrdma.framework.core.serde.calls import pack_exception
+from rayrdma.framework.core.serde.references import noting_pending
+from rayrdma.framework.spec.arguments import pack_checked_arguments
 
 
 class Unloadable(PooledRef):

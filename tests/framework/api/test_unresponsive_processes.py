@@ -6,7 +6,7 @@ import time
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.replica.status_reporter import StatusReporter
+from rayrdma.framework.replica.status_reporter import StatusReporter
 
 
 class Tally:

@@ -15,12 +15,12 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.process import omega
-from rayrdma.actors.replicated.directory.create import leave_pool
+from rayrdma.framework.directory.create import leave_pool
 from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.system.process import omega
 from rayrdma.version import VERSION
-from tests.actors.heads import head
-from tests.actors.tally_versions import Counts, Pairs
+from tests.framework.tally_versions import Counts, Pairs
+from tests.heads import head
 
 
 class Refusing(Pairs):

@@ -76,19 +76,19 @@ import importlib, json, re, sys
 from pathlib import Path
 
 import cloudpickle
-from rayrdma.actors.replicated.code.bundle import bundle_class
-from rayrdma.actors.replicated.code.importer import BundleImporter, make_class_loader, make_pool_class_loader
+from rayrdma.framework.code.bundle import bundle_class
+from rayrdma.framework.code.importer import BundleImporter, make_class_loader, make_pool_class_loader
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.interface import UPGRADE
-from rayrdma.replication.pools.member_record import PooledClass
-from tests.actors.outbox import OutboxHarness
-from tests.actors.replicated.api.test_upgrade_messages import CHANGES, KINDS, SHOP, WAYS
-from tests.replication import pool_members
+from rayrdma.framework.core.consensus.interface import UPGRADE
+from rayrdma.framework.core.pools.member_record import PooledClass
+from tests.framework.outbox import OutboxHarness
+from tests.framework.api.test_upgrade_messages import CHANGES, KINDS, SHOP, WAYS
+from tests.framework.core import pool_members
 
 as_script = sys.argv[1] == "script"
 if sys.argv[1] == "released":  # its messages hold a module's members by value
-    from rayrdma.replication.serde import enum_members
+    from rayrdma.framework.core.serde import enum_members
     enum_members.FORMAT_WITH_NAMES = 1000
 
 def deployed(name, old="$^", new=""):
@@ -139,7 +139,7 @@ for name, code in codes.items():
 @pytest.mark.parametrize("source", ["modules", "script", "released"])
 def test_an_upgrade_is_refused_or_the_message_works(tmp_path, source):
     (tmp_path / "program.py").write_text(PROGRAM)
-    environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[4])}
+    environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[3])}
     lines = subprocess.check_output([sys.executable, "-B", "program.py", source], cwd=tmp_path, env=environment)
     results = [*map(json.loads, lines.splitlines())]
     assert len(results) == 2 * len(CHANGES) * len(WAYS)

@@ -8,9 +8,9 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.replicated.api import upgrade
-from rayrdma.actors.replicated.node.errors import ActorStopped
-from rayrdma.actors.replicated.replica.runner import LocalReplica
+from rayrdma.framework.api import upgrade
+from rayrdma.framework.node.errors import ActorStopped
+from rayrdma.framework.replica.runner import LocalReplica
 from tests.simulation.actors import ledger_class
 
 

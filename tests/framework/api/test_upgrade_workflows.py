@@ -11,7 +11,7 @@ import ray
 
 import rayrdma
 from rayrdma.cli.actors import _status_rows
-from rayrdma.replication.coroutines.machine import CoroutineMachine
+from rayrdma.framework.core.coroutines.machine import CoroutineMachine
 from tests.simulated import restart_cluster
 
 

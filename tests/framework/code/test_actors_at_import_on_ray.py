@@ -6,8 +6,8 @@ import textwrap
 
 import pytest
 
-from tests.actors.replicated.code.test_actors_at_import import write_module
-from tests.actors.replicated.directory.test_ray_client import client_server
+from tests.framework.code.test_actors_at_import import write_module
+from tests.framework.directory.test_ray_client import client_server
 
 pytestmark = [pytest.mark.live, pytest.mark.slow, pytest.mark.timeout(600)]
 

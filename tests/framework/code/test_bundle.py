@@ -3,7 +3,7 @@
 import importlib
 import sys
 
-from rayrdma.actors.replicated.code.bundle import bundle_class
+from rayrdma.framework.code.bundle import bundle_class
 
 MODEL = """
 class Model:

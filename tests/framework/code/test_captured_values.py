@@ -12,7 +12,7 @@ from pathlib import Path
 
 import ray
 import rayrdma
-from rayrdma.actors.replicated.code.bundle import bundle_class, read_code, bundle_upgrade
+from rayrdma.framework.code.bundle import bundle_class, read_code, bundle_upgrade
 from rayrdma.model.regions import ENCODE
 
 def setting(name):
@@ -89,14 +89,14 @@ def test_every_captured_value_counts_and_none_changes_the_version(tmp_path):
 
 
 UPGRADES = """
-from rayrdma.actors.replicated.code.bundle import bundle_class, bundle_upgrade
-from rayrdma.actors.replicated.code.importer import BundleImporter, make_class_loader, make_pool_class_loader
+from rayrdma.framework.code.bundle import bundle_class, bundle_upgrade
+from rayrdma.framework.code.importer import BundleImporter, make_class_loader, make_pool_class_loader
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.interface import UPGRADE, Moment
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.pools.member_record import PooledClass
-from rayrdma.replication.serde.calls import pack, unpack
-from tests.replication.pool_members import Led
+from rayrdma.framework.core.consensus.interface import UPGRADE, Moment
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.pools.member_record import PooledClass
+from rayrdma.framework.core.serde.calls import pack, unpack
+from tests.framework.core.pool_members import Led
 
 FEE = 1
 
@@ -150,7 +150,7 @@ def test_a_new_value_reaches_the_actor_and_does_not_repeat_the_migration(tmp_pat
 
 
 SAME_PROCESS = """
-from rayrdma.actors.replicated.code.bundle import bundle_class, bundle_upgrade
+from rayrdma.framework.code.bundle import bundle_class, bundle_upgrade
 import cloudpickle
 
 FEE = 1
@@ -177,8 +177,8 @@ def test_a_global_counts_that_changes_in_the_process_that_created_the_actor(tmp_
 
 
 LIVE_GLOBALS = """
-from rayrdma.replication.serde.instance import pack_initial_state
-from rayrdma.replication.serde.values import check_copyable
+from rayrdma.framework.core.serde.instance import pack_initial_state
+from rayrdma.framework.core.serde.values import check_copyable
 
 FEE = 1
 
@@ -207,7 +207,7 @@ def test_creating_an_actor_leaves_a_scripts_classes_their_live_globals(check, tm
 
 STATE_MODULE = """
 from pathlib import Path
-from rayrdma.actors.replicated.code.bundle import bundle_class, read_code, bundle_upgrade
+from rayrdma.framework.code.bundle import bundle_class, read_code, bundle_upgrade
 from rayrdma.model.regions import ENCODE
 import prices, till
 

@@ -6,7 +6,7 @@ import time
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.code.concurrency_check import warn_if_methods_wait
+from rayrdma.framework.code.concurrency_check import warn_if_methods_wait
 
 
 class Gate:

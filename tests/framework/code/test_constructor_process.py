@@ -14,8 +14,8 @@ import pandas as pd
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.code.library_options import read_options
-from rayrdma.actors.replicated.construction.constructor import construct
+from rayrdma.framework.code.library_options import read_options
+from rayrdma.framework.construction.constructor import construct
 
 MODEL = None
 

@@ -1,6 +1,6 @@
 """An upgrade notices a changed data file, whatever its size."""
 
-from rayrdma.actors.replicated.code.data_files import are_replaced, find_data_files
+from rayrdma.framework.code.data_files import are_replaced, find_data_files
 
 
 def test_a_change_at_the_end_of_a_large_file_is_noticed(tmp_path):

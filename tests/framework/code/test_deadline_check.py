@@ -7,7 +7,7 @@ from time import monotonic_ns
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.code.deadline_check import check_deadlines
+from rayrdma.framework.code.deadline_check import check_deadlines
 from rayrdma.testing import SimulatedCluster
 
 

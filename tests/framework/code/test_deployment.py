@@ -9,9 +9,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from rayrdma.actors.replicated.hosting.gateway import Gateway
-from rayrdma.actors.replicated.spec.status import NOT_PARTICIPATING, ReplicaStatus
-from rayrdma.replication.consensus.interface import CodeUnavailable
+from rayrdma.framework.core.consensus.interface import CodeUnavailable
+from rayrdma.framework.hosting.gateway import Gateway
+from rayrdma.framework.spec.status import NOT_PARTICIPATING, ReplicaStatus
 
 CLASS = """
 import helpers
@@ -67,7 +67,7 @@ import sys
 from types import SimpleNamespace
 
 import payments
-from rayrdma.actors.replicated.code.bundle import bundle_class
+from rayrdma.framework.code.bundle import bundle_class
 
 kind = getattr(payments.Payments, "_kind", payments.Payments)
 print(bundle_class(kind, {}).version, sorted(bundle_class(kind, {}).modules))
@@ -109,7 +109,7 @@ def test_another_version_is_told_from_the_same_one_written_otherwise(tmp_path: P
 def test_a_class_of_a_script_is_told_from_another_version(tmp_path: Path) -> None:
     """It is compared with what it uses of the script, and not with the rest."""
     (tmp_path / "helpers.py").write_text(HELPERS)
-    show = "\nfrom rayrdma.actors.replicated.code.bundle import bundle_class\ncode = bundle_class(Payments, {})\n"
+    show = "\nfrom rayrdma.framework.code.bundle import bundle_class\ncode = bundle_class(Payments, {})\n"
     script = CLASS.replace(".helpers", "helpers") + show + "print(code.version, *code.modules)"
     version = told(tmp_path, script)
     assert version.endswith(" helpers\n")
@@ -119,7 +119,7 @@ def test_a_class_of_a_script_is_told_from_another_version(tmp_path: Path) -> Non
 
 
 TYPED = """
-from rayrdma.actors.replicated.code.bundle import bundle_class
+from rayrdma.framework.code.bundle import bundle_class
 
 RATE = 1
 
@@ -181,8 +181,8 @@ TRAVELS = """
 import sys
 from pathlib import Path
 import cloudpickle
-from rayrdma.actors.replicated.code.bundle import bundle_class
-from rayrdma.actors.replicated.code.importer import BundleImporter
+from rayrdma.framework.code.bundle import bundle_class
+from rayrdma.framework.code.importer import BundleImporter
 
 modules = BundleImporter()
 if len(sys.argv) == 1:
@@ -218,7 +218,7 @@ CHANGED = """
 import time
 from pathlib import Path
 import payments
-from rayrdma.actors.replicated.code.bundle import bundle_class
+from rayrdma.framework.code.bundle import bundle_class
 
 file = Path("payments.py")
 text = file.read_text()
@@ -267,7 +267,7 @@ def test_a_file_that_was_changed_after_its_import_is_noticed(tmp_path: Path, old
 SOURCELESS = """
 import sys, types
 import cloudpickle
-from rayrdma.actors.replicated.code.bundle import bundle_class
+from rayrdma.framework.code.bundle import bundle_class
 
 made = types.ModuleType("made")
 exec("RATE = 2\\nclass Shop:\\n    def total(self): return RATE", vars(made))
@@ -332,7 +332,7 @@ from pathlib import Path
 import ray
 import rayrdma
 from payments import Payments
-from rayrdma.actors.ray_support.cluster import ray_session
+from rayrdma.system.ray_support.cluster import ray_session
 
 with ray_session(), open("told", "w") as told:
     payments = rayrdma.replicated()(Payments).options(name="payments").remote()
@@ -396,7 +396,7 @@ def test_what_a_script_defines_again_is_another_version(change: str, tmp_path: P
     """Else an upgrade to it would do nothing."""
     first = "RATE = 1\ndef rate(): return RATE\nclass Shop:\n def total(self): return rate()"
     show = "print(bundle_class(Shop, {}).version)"
-    lines = "from rayrdma.actors.replicated.code.bundle import bundle_class", first, show, change, show, show
+    lines = "from rayrdma.framework.code.bundle import bundle_class", first, show, change, show, show
     (tmp_path / "script.py").write_text("\n".join(lines))
     before, after, again = subprocess.check_output([sys.executable, tmp_path / "script.py"]).split()
     assert before != after == again

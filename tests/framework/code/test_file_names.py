@@ -9,7 +9,7 @@ from tests.cli.command import environment
 
 SCRIPT = """
 import pickle, traceback
-from rayrdma.actors.replicated.code.bundle import bundle_class, bundle_upgrade
+from rayrdma.framework.code.bundle import bundle_class, bundle_upgrade
 
 class Shop:
     @classmethod

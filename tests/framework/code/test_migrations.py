@@ -11,10 +11,10 @@ import msgspec
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.code.bundle import bundle_class, bundle_upgrade
-from rayrdma.actors.replicated.code.converted_names import conversions_in
-from rayrdma.actors.replicated.code.migrations import migrations_of
-from tests.actors.tally_versions import Counts, Pairs
+from rayrdma.framework.code.bundle import bundle_class, bundle_upgrade
+from rayrdma.framework.code.converted_names import conversions_in
+from rayrdma.framework.code.migrations import migrations_of
+from tests.framework.tally_versions import Counts, Pairs
 from tests.simulated import restart_cluster
 
 

@@ -8,7 +8,7 @@ import pytest
 from ray.util.queue import Empty, _QueueActor
 
 import rayrdma
-from rayrdma.actors.replicated.code.bundle import bundle_class
+from rayrdma.framework.code.bundle import bundle_class
 from rayrdma.testing import SimulatedCluster
 
 APPLICATION = """
@@ -26,7 +26,7 @@ PROGRAM = """
 import sys
 sys.path.insert(0, sys.argv[1])
 import rayrdma, shop_application, shop_library
-from rayrdma.actors.replicated.code.bundle import bundle_class
+from rayrdma.framework.code.bundle import bundle_class
 from rayrdma.testing import SimulatedCluster
 
 assert [*bundle_class(shop_application.Orders, {}).modules] == ["shop_application"]

@@ -13,9 +13,9 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.replicated.api.decorator import Handle
+from rayrdma.framework.api.decorator import Handle
 from rayrdma.model.errors import UsageError
-from tests.actors.leftovers import wait_for
+from tests.leftovers import wait_for
 
 pytestmark = pytest.mark.live
 

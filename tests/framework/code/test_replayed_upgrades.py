@@ -5,7 +5,7 @@ import contextlib
 import pytest
 
 import rayrdma
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
 from rayrdma.testing import SimulatedCluster
 
 

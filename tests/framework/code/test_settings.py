@@ -12,8 +12,8 @@ import numpy as np
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.construction.constructor import construct
-from rayrdma.replication.serde.digest import digest
+from rayrdma.framework.construction.constructor import construct
+from rayrdma.framework.core.serde.digest import digest
 from rayrdma.testing import SimulatedCluster
 
 POOLS = pytest.mark.parametrize("pool", [None, "pool"])

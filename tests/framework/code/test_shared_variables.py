@@ -5,8 +5,8 @@ import copy
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.construction.constructor import construct
-from tests.actors.replicated.code import test_shared_variables as this_module
+from rayrdma.framework.construction.constructor import construct
+from tests.framework.code import test_shared_variables as this_module
 
 
 class Config:

@@ -1,6 +1,6 @@
 """A failing background job is logged once per cause, and is listed while it fails."""
 
-from rayrdma.actors.replicated.common import background_failures
+from rayrdma.framework.common import background_failures
 
 
 def fail(actor_id, error):

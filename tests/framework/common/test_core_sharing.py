@@ -6,8 +6,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from rayrdma.actors.replicated.common import core_sharing
-from rayrdma.actors.replicated.common.core_sharing import ROUNDS_PER_CHECK, CoreSharing
+from rayrdma.framework.common import core_sharing
+from rayrdma.framework.common.core_sharing import ROUNDS_PER_CHECK, CoreSharing
 
 STAT = b"7 (a) b) R" + b" 0" * 35 + b" 1 0 0"
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.actors.replicated.common import cpu_wait
-from rayrdma.actors.replicated.common.cpu_wait import CpuWaitClock
+from rayrdma.framework.common import cpu_wait
+from rayrdma.framework.common.cpu_wait import CpuWaitClock
 
 
 def test_the_clock_advances_by_the_longest_wait_of_the_threads_that_it_knows(monkeypatch):

@@ -5,7 +5,7 @@ import math
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rayrdma.actors.replicated.common.deadlines import Deadlines
+from rayrdma.framework.common.deadlines import Deadlines
 
 
 @given(st.lists(st.tuples(st.sampled_from(["a", "b", "c", "pop"]), st.sampled_from([1, 2, 3, math.inf]))))

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.actors.replicated.common import forked_call
-from rayrdma.actors.replicated.common.forked_call import fork_call
-from tests.actors.leftovers import wait_for
+from rayrdma.framework.common import forked_call
+from rayrdma.framework.common.forked_call import fork_call
+from tests.leftovers import wait_for
 
 pytestmark = [pytest.mark.live, pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")]
 
@@ -87,7 +87,7 @@ def test_dropping_a_call_ends_its_child():
 
 def test_a_child_ends_with_its_parent():
     program = (
-        "import signal; from rayrdma.actors.replicated.common.forked_call import fork_call;"
+        "import signal; from rayrdma.framework.common.forked_call import fork_call;"
         "call = fork_call(signal.pause, 600); print(*call._running, flush=True); signal.pause()"
     )
     with subprocess.Popen([sys.executable, "-c", program], stdout=subprocess.PIPE) as parent:
@@ -106,8 +106,8 @@ def test_a_child_that_hangs_is_reported(caplog):
 def test_a_child_digests_a_tensor_after_its_parent_has_used_openmp():
     program = """
 import torch
-from rayrdma.actors.replicated.common.forked_call import fork_call
-from rayrdma.replication.serde.digest import digest
+from rayrdma.framework.common.forked_call import fork_call
+from rayrdma.framework.core.serde.digest import digest
 torch.set_num_threads(2)
 weights = torch.zeros(1000, 1000) + 1
 call = fork_call(lambda: b"%d" % digest(weights), 10)

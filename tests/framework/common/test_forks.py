@@ -16,10 +16,10 @@ import pytest
 import ray
 
 from rayrdma import stop_actor
-from rayrdma.actors.replicated.api.handle import Handle, get_actor
+from rayrdma.framework.api.handle import Handle, get_actor
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import RayrdmaError, UsageError
-from tests.actors.object_kills import Tally
+from tests.kills.object_kills import Tally
 
 pytestmark = [
     pytest.mark.live,

@@ -12,11 +12,11 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.actors.replicated.common import scheduler
-from rayrdma.actors.replicated.common.background_failures import failures
-from rayrdma.actors.replicated.common.scheduler import MAX_IDLE_WORKERS, NEVER, Job
-from tests.actors.leftovers import PATIENCE
-from tests.actors.replicated.primitives.test_interruptions import interrupted
+from rayrdma.framework.common import scheduler
+from rayrdma.framework.common.background_failures import failures
+from rayrdma.framework.common.scheduler import MAX_IDLE_WORKERS, NEVER, Job
+from tests.framework.primitives.test_interruptions import interrupted
+from tests.leftovers import PATIENCE
 from tests.testing.test_kernel import simulated
 
 

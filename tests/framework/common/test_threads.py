@@ -8,16 +8,16 @@ from queue import SimpleQueue
 import pytest
 
 import rayrdma
-from rayrdma.actors.ray_support import ray_private
-from rayrdma.actors.replicated.api import subscriptions
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
-from rayrdma.actors.replicated.caller.remote.sender import sender
-from rayrdma.actors.replicated.caller.sessions.connections import Connections
-from rayrdma.actors.replicated.caller.sessions.session_pool import SessionPool
-from rayrdma.actors.replicated.common.threads import exit_as_error, in_new_thread
-from rayrdma.actors.replicated.directory.create import leave_pool
-from tests.actors import handle_features
-from tests.actors.handle_features import Tally
+from rayrdma.framework.api import subscriptions
+from rayrdma.framework.caller.refs.actor_ref import ActorRef
+from rayrdma.framework.caller.remote.sender import sender
+from rayrdma.framework.caller.sessions.connections import Connections
+from rayrdma.framework.caller.sessions.session_pool import SessionPool
+from rayrdma.framework.common.threads import exit_as_error, in_new_thread
+from rayrdma.framework.directory.create import leave_pool
+from rayrdma.system.ray_support import ray_private
+from tests.framework import handle_features
+from tests.framework.handle_features import Tally
 
 in_world = pytest.mark.world(modules=[handle_features])
 
@@ -88,7 +88,7 @@ def test_a_step_of_a_background_task_may_not_start_ray_either():
 FREES_DURING_SHUTDOWN = """
 import sys, threading, time
 import ray
-from rayrdma.actors.replicated.common.threads import prepare_for_shutdown
+from rayrdma.framework.common.threads import prepare_for_shutdown
 
 def free(refs):
     prepare_for_shutdown()

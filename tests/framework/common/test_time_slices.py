@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from rayrdma.actors.replicated.common import time_slices
+from rayrdma.framework.common import time_slices
 
 
 @pytest.mark.parametrize(("steps", "away_s", "yields"), [(3, 0, 0), (1000, 0, 250), (1000, 0.1, 1), (1000, 0.0059, 11)])

@@ -1,6 +1,6 @@
 """A day of a log in minutes: ten million commands, while the memory that each replica takes stays what it was.
 
-python -m tests.replication.day [--commands N]
+python -m tests.framework.core.day [--commands N]
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import time
 from contextlib import closing
 from pathlib import Path
 
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
+from rayrdma.framework.node.log_directory import LogDirectory
 from rayrdma.laboratory.bench.followers import REPLICAS
 from rayrdma.laboratory.bench.log import SteppedReplica, temporary_log_directory
 from rayrdma.laboratory.simulator.explore.workers import local_process_pool

@@ -1,7 +1,7 @@
 """Real forks whose results a test can delay or lose, and a large value that counts how often it is pickled."""
 
-from rayrdma.actors.replicated.common.forked_call import fork_call
-from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES
+from rayrdma.framework.common.forked_call import fork_call
+from rayrdma.framework.core.state_machine.background_copy import MIN_BACKGROUND_BYTES
 
 
 class Ballast:

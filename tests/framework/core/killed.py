@@ -21,13 +21,13 @@ from itertools import pairwise
 from tempfile import TemporaryDirectory
 from typing import ClassVar, Protocol
 
+from rayrdma.framework.core.consensus.entries import LogShape
 from rayrdma.laboratory.checks.observation import Observation
 from rayrdma.laboratory.checks.registry import check
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.laboratory.log_harness.replicated_log import Client, ReplicatedLog
 from rayrdma.model.process import Process
 from rayrdma.model.regions import Value
-from rayrdma.replication.consensus.entries import LogShape
 
 MEMORIES = 3
 IN_FLIGHT = 4

@@ -6,16 +6,16 @@ from itertools import count
 
 import cloudpickle
 
+from rayrdma.framework.core.consensus.entries import Batch, Command, MemorySet, Open
+from rayrdma.framework.core.consensus.interface import Moment
+from rayrdma.framework.core.executor.factory import NO_HOST, create_sessions
+from rayrdma.framework.core.pools.member_record import MemberRecord, PooledClass, pooled_class_key
+from rayrdma.framework.core.pools.pool_machine import CREATE_MEMBER, Pool
+from rayrdma.framework.core.serde.calls import pack, unpack
+from rayrdma.framework.core.serde.instance import pack_state
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.methods import READ_ONLY_MARKER
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open
-from rayrdma.replication.consensus.interface import Moment
-from rayrdma.replication.executor.factory import NO_HOST, create_sessions
-from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, pooled_class_key
-from rayrdma.replication.pools.pool_machine import CREATE_MEMBER, Pool
-from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.serde.instance import pack_state
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.methods import READ_ONLY_MARKER
 
 SECOND, ROOMY = 10**9, 1 << 40
 _origins = count(1)

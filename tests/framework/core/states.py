@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 from hypothesis import strategies as st
 
-from rayrdma.replication.serde.digest import digest
+from rayrdma.framework.core.serde.digest import digest
 
 TOO_DEEP = 1_200 if sys.version_info < (3, 12) else 30_000
 """A nesting depth that pickle refuses. Python 3.14 allows what fits on the stack, which usually has 8 MiB."""

@@ -16,7 +16,7 @@ import redis
 import requests
 import urllib3
 
-from tests.actors.replicated.corpus.subject import TO_CLOSE, Awaiting, Subject, uses
+from tests.framework.corpus.subject import TO_CLOSE, Awaiting, Subject, uses
 
 S3_USER, S3_PASSWORD, BUCKET = "corpus", "corpus-key", "effects"
 

@@ -16,9 +16,9 @@ from typing import NamedTuple
 import pytest
 
 from rayrdma.laboratory.bench.ports import free_port
-from tests.actors.leftovers import wait_for
-from tests.actors.replicated.corpus.subject import TO_CLOSE
-from tests.actors.replicated.steps.postgresql import postgresql
+from tests.framework.corpus.subject import TO_CLOSE
+from tests.framework.steps.postgresql import postgresql
+from tests.leftovers import wait_for
 from tests.ray_home import ray_home
 
 
@@ -115,7 +115,7 @@ def redis_effects(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def s3_effects(tmp_path_factory):
-    from tests.actors.replicated.corpus.clients import BUCKET, S3_PASSWORD, S3_USER, new_s3_client
+    from tests.framework.corpus.clients import BUCKET, S3_PASSWORD, S3_USER, new_s3_client
 
     def count(token):
         return len(client.list_object_versions(Bucket=BUCKET, Prefix=f"{token}.txt").get("Versions", ()))

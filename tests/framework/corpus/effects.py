@@ -17,7 +17,7 @@ import cffi
 import numpy as np
 import pyarrow
 
-from tests.actors.replicated.corpus.subject import TO_CLOSE, Awaiting, Subject, uses
+from tests.framework.corpus.subject import TO_CLOSE, Awaiting, Subject, uses
 
 LIBC = ctypes.CDLL(None)
 

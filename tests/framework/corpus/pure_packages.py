@@ -30,7 +30,7 @@ from opentelemetry import metrics, trace
 from packaging.specifiers import SpecifierSet
 from packaging.version import Version
 
-from tests.actors.replicated.corpus.subject import Subject
+from tests.framework.corpus.subject import Subject
 
 ORDERS = [{"id": n, "customer": f"c{n % 3}", "total": 7.0 * n % 11} for n in range(8)]
 SCHEMA = {"type": "object", "properties": {"id": {"type": "integer", "minimum": 0}}, "required": ["id"]}

@@ -51,7 +51,7 @@ import zlib
 import zoneinfo
 from email.message import EmailMessage
 
-from tests.actors.replicated.corpus.subject import Subject
+from tests.framework.corpus.subject import Subject
 
 logger = logging.getLogger(__name__)
 ORDERS = [{"id": n, "customer": f"c{n % 3}", "total": 7 * n % 11} for n in range(8)]

@@ -2,7 +2,7 @@
 
 import torch
 
-from tests.actors.replicated.corpus.subject import Subject
+from tests.framework.corpus.subject import Subject
 
 
 class Torch(Subject):

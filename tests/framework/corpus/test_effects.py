@@ -9,11 +9,11 @@ import time
 import pytest
 
 import rayrdma
-from tests.actors.replicated.corpus.clients import AsyncClients, Clients
-from tests.actors.replicated.corpus.effects import AsyncEffects, Effects
-from tests.actors.replicated.corpus.subject import kinds_of
-from tests.actors.replicated.corpus.trial import WARM_UP_CALLS, Trial, create, sink_of
-from tests.actors.replicated.corpus.values import AsyncInvisible, AsyncValues, Invisible, Values
+from tests.framework.corpus.clients import AsyncClients, Clients
+from tests.framework.corpus.effects import AsyncEffects, Effects
+from tests.framework.corpus.subject import kinds_of
+from tests.framework.corpus.trial import WARM_UP_CALLS, Trial, create, sink_of
+from tests.framework.corpus.values import AsyncInvisible, AsyncValues, Invisible, Values
 from tests.simulated import restart_cluster
 
 pytestmark = pytest.mark.world

@@ -7,15 +7,15 @@ import time
 
 import pytest
 
-from rayrdma.actors.replicated.spec.actor_spec import NotRestored
-from tests.actors.replicated.corpus.clients import AsyncClients, Clients
-from tests.actors.replicated.corpus.effects import Effects
-from tests.actors.replicated.corpus.pure_packages import Packages
-from tests.actors.replicated.corpus.pure_standard import Standard
-from tests.actors.replicated.corpus.subject import kinds_of
-from tests.actors.replicated.corpus.trial import Trial, create, wait_until_whole
-from tests.actors.replicated.corpus.values import Invisible, Values
-from tests.actors.replicated.persistence.test_storing import lose
+from rayrdma.framework.spec.actor_spec import NotRestored
+from tests.framework.corpus.clients import AsyncClients, Clients
+from tests.framework.corpus.effects import Effects
+from tests.framework.corpus.pure_packages import Packages
+from tests.framework.corpus.pure_standard import Standard
+from tests.framework.corpus.subject import kinds_of
+from tests.framework.corpus.trial import Trial, create, wait_until_whole
+from tests.framework.corpus.values import Invisible, Values
+from tests.framework.persistence.test_storing import lose
 
 pytestmark = [pytest.mark.live, pytest.mark.slow]
 

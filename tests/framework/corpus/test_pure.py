@@ -4,10 +4,10 @@ import time
 
 import pytest
 
-from tests.actors.replicated.corpus import trial
-from tests.actors.replicated.corpus.pure_packages import Packages
-from tests.actors.replicated.corpus.pure_standard import Standard
-from tests.actors.replicated.corpus.subject import kinds_of
+from tests.framework.corpus import trial
+from tests.framework.corpus.pure_packages import Packages
+from tests.framework.corpus.pure_standard import Standard
+from tests.framework.corpus.subject import kinds_of
 
 pytestmark = [pytest.mark.world, pytest.mark.filterwarnings("ignore:corpus:DeprecationWarning")]
 
@@ -38,7 +38,7 @@ def test_an_idiom_of_a_package_is_replayed(world, kind):
 @pytest.fixture(scope="module")
 def torch_class():
     pytest.importorskip("torch", reason="needs PyTorch (make test-tools)")
-    from tests.actors.replicated.corpus.pure_torch import Torch
+    from tests.framework.corpus.pure_torch import Torch
 
     return Torch
 

@@ -5,9 +5,9 @@ import threading
 import time
 
 import rayrdma
+from rayrdma.framework.core.coroutines.protocol import CallCancelled
+from rayrdma.framework.core.executor.auditor import StateDiverged
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.coroutines.protocol import CallCancelled
-from rayrdma.replication.executor.auditor import StateDiverged
 
 SINKS = ("file", "memory", "sqlite", "http", "rpc", "postgres", "redis", "s3")
 TOKENS = itertools.count(1)

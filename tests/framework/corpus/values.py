@@ -21,7 +21,7 @@ from pathlib import Path
 import nacl.utils
 import numpy as np
 
-from tests.actors.replicated.corpus.subject import Awaiting, Subject
+from tests.framework.corpus.subject import Awaiting, Subject
 
 LIBC = ctypes.CDLL(None)
 SYSTEM_RANDOM, MODULE_RANDOM, MODULE_GENERATOR = random.SystemRandom(), random.Random(), np.random.default_rng()

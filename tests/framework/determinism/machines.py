@@ -1,10 +1,10 @@
 """State machines with the patches installed, and moments made by hand."""
 
-from rayrdma.actors.replicated.construction.constructor import construct
-from rayrdma.actors.replicated.determinism.install import install
-from rayrdma.replication.consensus.interface import Moment
-from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.construction.constructor import construct
+from rayrdma.framework.core.consensus.interface import Moment
+from rayrdma.framework.core.serde.calls import pack, unpack
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.determinism.install import install
 
 START_NS = 1_000_000_000 * 10**9
 KEY = bytes(range(16))

@@ -20,10 +20,10 @@ import pydantic
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.determinism.clock import TICK_NS
-from rayrdma.actors.replicated.determinism.install import install
-from rayrdma.replication.consensus.interface import READ_MOMENT
-from tests.actors.replicated.determinism.machines import START_NS, call, machine_of, moment, run
+from rayrdma.framework.core.consensus.interface import READ_MOMENT
+from rayrdma.framework.determinism.clock import TICK_NS
+from rayrdma.framework.determinism.install import install
+from tests.framework.determinism.machines import START_NS, call, machine_of, moment, run
 
 START_S = START_NS // 10**9
 
@@ -176,9 +176,9 @@ def test_only_install_patches_for_good_and_it_changes_no_digest():
     code = """
 import inspect, os, random, sys, time, uuid, numpy.random
 from datetime import date, datetime
-from rayrdma.actors.replicated.construction.constructor import construct
-from rayrdma.actors.replicated.determinism.install import install
-from rayrdma.replication.serde.digest import digest
+from rayrdma.framework.construction.constructor import construct
+from rayrdma.framework.determinism.install import install
+from rayrdma.framework.core.serde.digest import digest
 
 functions = [time.time, time.monotonic, os.urandom, datetime.now, date.today, uuid.uuid1, random.random, random.seed]
 functions += [random.choice, numpy.random.rand, numpy.random.seed, print]

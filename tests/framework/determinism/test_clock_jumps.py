@@ -5,14 +5,14 @@ from itertools import count
 
 import pytest
 
-from rayrdma.actors.replicated.determinism import clock
-from rayrdma.actors.replicated.determinism.install import install
+from rayrdma.framework.core.consensus.entries import Batch, Command, MemorySet, Open, read_batch
+from rayrdma.framework.core.consensus.sessions import POSITIONS_PER_SLOT
+from rayrdma.framework.core.executor.factory import create_sessions
+from rayrdma.framework.core.serde.calls import pack, unpack
+from rayrdma.framework.core.state_machine.atomic import AtomicMachine
+from rayrdma.framework.determinism import clock
+from rayrdma.framework.determinism.install import install
 from rayrdma.model.regions import ENCODE, UNLIMITED_BYTES
-from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open, read_batch
-from rayrdma.replication.consensus.sessions import POSITIONS_PER_SLOT
-from rayrdma.replication.executor.factory import create_sessions
-from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.atomic import AtomicMachine
 
 START_NS = 10**18
 

@@ -15,8 +15,8 @@ from contextlib import closing
 
 import pytest
 
-from rayrdma.replication.consensus.interface import READ_MOMENT
-from tests.actors.replicated.determinism.machines import machine_of, moment, run
+from rayrdma.framework.core.consensus.interface import READ_MOMENT
+from tests.framework.determinism.machines import machine_of, moment, run
 
 
 def effect_of(body, at=None):

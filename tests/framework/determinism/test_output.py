@@ -8,7 +8,7 @@ from io import StringIO
 
 import pytest
 
-from tests.actors.replicated.determinism.machines import machine_of, run
+from tests.framework.determinism.machines import machine_of, run
 
 
 def run_and_replay(body):
@@ -73,6 +73,6 @@ def test_a_replay_raises_what_the_first_execution_raised():
 
 
 def test_rayrdmas_own_lines_are_not_silenced(caplog):
-    own = {"__name__": "rayrdma.actors.replicated.replica.runner", "logging": logging}
+    own = {"__name__": "rayrdma.framework.replica.runner", "logging": logging}
     run_and_replay(eval("lambda: logging.getLogger(__name__).warning('own')", own))
     assert caplog.messages == ["own", "own"]

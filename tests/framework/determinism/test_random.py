@@ -21,14 +21,14 @@ import pytest
 from numpy.random import rand, seed
 
 import rayrdma
-from rayrdma.actors.replicated.determinism import patches, torch_generator
-from rayrdma.actors.replicated.determinism.patches import PatchGroup
-from rayrdma.actors.replicated.watch.known import Known
+from rayrdma.framework.core.consensus.interface import READ_MOMENT
+from rayrdma.framework.core.serde.values import dump, load
+from rayrdma.framework.determinism import patches, torch_generator
+from rayrdma.framework.determinism.patches import PatchGroup
+from rayrdma.framework.watch.known import Known
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.interface import READ_MOMENT
-from rayrdma.replication.serde.values import dump, load
 from rayrdma.version import FORMAT
-from tests.actors.replicated.determinism.machines import START_NS, call, machine_of, moment, restored, run
+from tests.framework.determinism.machines import START_NS, call, machine_of, moment, restored, run
 
 SOURCES = {
     "random": uniform,
@@ -189,7 +189,7 @@ def test_uuid1_has_the_log_time_and_honours_its_arguments():
 
 
 def run_script(code):
-    prelude = "from tests.actors.replicated.determinism.machines import *\n"
+    prelude = "from tests.framework.determinism.machines import *\n"
     subprocess.run([sys.executable, "-W", "error", "-c", prelude + code], check=True)
 
 
@@ -202,7 +202,7 @@ from random import choice, random
 from time import time
 from uuid import uuid4
 from numpy.random import rand
-from rayrdma.actors.replicated.code.captured_values import captured_digest, dumps_current
+from rayrdma.framework.code.captured_values import captured_digest, dumps_current
 
 class Script:
     def __init__(self):

@@ -15,12 +15,12 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.replicated.replica import clock as replica_clock
-from rayrdma.replication.coroutines.protocol import StateNotCopyable
-from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.state_machine import context
+from rayrdma.framework.core.coroutines.protocol import StateNotCopyable
+from rayrdma.framework.core.serde.digest import digest
+from rayrdma.framework.core.state_machine import context
+from rayrdma.framework.replica import clock as replica_clock
 from rayrdma.testing import SimulatedCluster
-from tests.actors.replicated.determinism.machines import START_NS, moment, run
+from tests.framework.determinism.machines import START_NS, moment, run
 
 
 @pytest.mark.slow

@@ -6,9 +6,9 @@ from functools import partial
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.caller.refs.pooled_ref import PoolRef
-from rayrdma.actors.replicated.directory.name_lock import LEASE_S, ConstructionLock, NameLock, NameLockLost
-from rayrdma.replication.pools.pool_machine import CREATE_MEMBER, FIND_MEMBER
+from rayrdma.framework.caller.refs.pooled_ref import PoolRef
+from rayrdma.framework.core.pools.pool_machine import CREATE_MEMBER, FIND_MEMBER
+from rayrdma.framework.directory.name_lock import LEASE_S, ConstructionLock, NameLock, NameLockLost
 from rayrdma.testing.world.ray_control_store import Worker
 from tests.simulated import in_client, restart_cluster
 from tests.tally import Tally

@@ -6,8 +6,8 @@ import pytest
 
 import rayrdma
 from rayrdma import UsageError
-from rayrdma.actors.ray_support.nodes import actor_names
-from rayrdma.actors.replicated.directory.recovery import restore_all
+from rayrdma.framework.directory.recovery import restore_all
+from rayrdma.system.ray_support.nodes import actor_names
 from tests.simulated import in_client, restart_cluster
 from tests.tally import Tally
 

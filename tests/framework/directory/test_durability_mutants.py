@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from rayrdma.laboratory.mutants.diff import read_patches
-from tests.actors.replicated.directory import test_durability, test_lost_names
+from tests.framework.directory import test_durability, test_lost_names
 from tests.mutation import rejecting_missing_names
 from tests.simulation.mutants.mutant import Mutant
 from tests.simulation.test_execution_rules import install

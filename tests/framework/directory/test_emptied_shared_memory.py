@@ -9,13 +9,13 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.replicated.api.cluster_status import collect_statuses
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
-from rayrdma.actors.replicated.caller.refs.endpoints import close_sessions_of_stopped_actors
-from rayrdma.actors.replicated.hosting.manager_actor import ActorManager
-from rayrdma.actors.replicated.hosting.memory_actor import LogMemoryHost
-from rayrdma.actors.replicated.node.membership import Membership
-from tests.actors.replicated.hosting.test_creation_faults import becomes_healthy, inject
+from rayrdma.framework.api.cluster_status import collect_statuses
+from rayrdma.framework.caller.refs.actor_ref import ActorRef
+from rayrdma.framework.caller.refs.endpoints import close_sessions_of_stopped_actors
+from rayrdma.framework.hosting.manager_actor import ActorManager
+from rayrdma.framework.hosting.memory_actor import LogMemoryHost
+from rayrdma.framework.node.membership import Membership
+from tests.framework.hosting.test_creation_faults import becomes_healthy, inject
 from tests.simulated import in_client
 
 

@@ -11,20 +11,20 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.replicated.caller.refs.actor_ref import find_running_actor
-from rayrdma.actors.replicated.caller.refs.ray_actors import stop_helper_actors
-from rayrdma.actors.replicated.directory.create import leave_pool
-from rayrdma.actors.replicated.services import member_move
-from rayrdma.replication.pools.pool_machine import LOCATE_MEMBER
+from rayrdma.framework.caller.refs.actor_ref import find_running_actor
+from rayrdma.framework.caller.refs.ray_actors import stop_helper_actors
+from rayrdma.framework.core.pools.pool_machine import LOCATE_MEMBER
+from rayrdma.framework.directory.create import leave_pool
+from rayrdma.framework.services import member_move
 from rayrdma.testing.world.world import World
-from tests.actors import handle_features
-from tests.actors.handle_features import Scene, Tally
-from tests.actors.leftovers import wait_for
+from tests.framework import handle_features
+from tests.framework.handle_features import Scene, Tally
+from tests.leftovers import wait_for
 
 
 @pytest.fixture
 def stored(clean_world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("rayrdma.actors.replicated.caller.call_router.PROBE_AFTER_IDLE_S", 0)  # always idle
+    monkeypatch.setattr("rayrdma.framework.caller.call_router.PROBE_AFTER_IDLE_S", 0)  # always idle
     rayrdma.init(storage_path=clean_world.disk.path)
 
 
@@ -57,7 +57,7 @@ def test_every_feature_survives_in_the_same_ray(placement: str, lost: bool) -> N
 @pytest.mark.live
 @pytest.mark.timeout(660)  # it starts two Rays and restores a dozen actors
 def test_every_feature_survives_in_the_next_ray(private: tuple[str, Path], tmp_path: Path) -> None:
-    command = [sys.executable, "-m", "tests.actors.handle_features", str(tmp_path)]
+    command = [sys.executable, "-m", "tests.framework.handle_features", str(tmp_path)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=600, check=False)
     assert done.returncode == 0, done.stderr
 

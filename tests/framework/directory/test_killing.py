@@ -5,7 +5,7 @@ import ray
 from ray.exceptions import RayActorError
 
 import rayrdma
-from rayrdma.actors.replicated.directory.namespaces import running_actor_names
+from rayrdma.framework.directory.namespaces import running_actor_names
 from rayrdma.testing import SimulatedCluster
 
 

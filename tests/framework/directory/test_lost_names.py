@@ -5,7 +5,7 @@ import time
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.directory.killing import end_actor
+from rayrdma.framework.directory.killing import end_actor
 from tests.simulated import in_client, restart_cluster
 from tests.tally import Tally
 

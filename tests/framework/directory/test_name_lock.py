@@ -11,12 +11,12 @@ from unittest.mock import Mock
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.directory import create as pooling
-from rayrdma.actors.replicated.directory import name_lock
-from rayrdma.actors.replicated.directory.name_lock import NameLock, NameLockLost
+from rayrdma.framework.directory import create as pooling
+from rayrdma.framework.directory import name_lock
+from rayrdma.framework.directory.name_lock import NameLock, NameLockLost
 from rayrdma.testing.world.world import World
-from tests.actors.leftovers import wait_for
-from tests.actors.shop import Shop
+from tests.framework.shop import Shop
+from tests.leftovers import wait_for
 
 Store = dict[bytes, bytes]
 

@@ -7,16 +7,16 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.ray_support.nodes import NAMESPACE, actor_names
-from rayrdma.actors.replicated.caller.call_router import CallRouter
-from rayrdma.actors.replicated.caller.refs.pooled_ref import PoolRef
-from rayrdma.actors.replicated.directory import create, lookup, pool_registry, recovery
-from rayrdma.actors.replicated.hosting import creation, manager_actor
-from rayrdma.actors.replicated.node.errors import MajorityLost
-from rayrdma.actors.replicated.services import member_move, pool_controller
-from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.pools.pool_machine import FINISH_MOVE, START_MOVE
-from rayrdma.storage.journal import Moved
+from rayrdma.framework.caller.call_router import CallRouter
+from rayrdma.framework.caller.refs.pooled_ref import PoolRef
+from rayrdma.framework.core.pools.member_table import NotHere
+from rayrdma.framework.core.pools.pool_machine import FINISH_MOVE, START_MOVE
+from rayrdma.framework.directory import create, lookup, pool_registry, recovery
+from rayrdma.framework.hosting import creation, manager_actor
+from rayrdma.framework.node.errors import MajorityLost
+from rayrdma.framework.services import member_move, pool_controller
+from rayrdma.framework.storage.journal import Moved
+from rayrdma.system.ray_support.nodes import NAMESPACE, actor_names
 from tests.simulated import in_client, restart_cluster
 from tests.tally import Tally
 

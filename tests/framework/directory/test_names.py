@@ -8,7 +8,7 @@ import sys
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.api import replicated_class
+from rayrdma.framework.api import replicated_class
 from tests.cli.command import environment
 
 pytestmark = pytest.mark.live

@@ -12,16 +12,16 @@ import pytest
 from ray.exceptions import GetTimeoutError
 
 import rayrdma
-from rayrdma.actors.replicated.api.cluster_status import collect_statuses
-from rayrdma.actors.replicated.caller.refs.pooled_ref import PooledRef
-from rayrdma.actors.replicated.directory import pool_registry
-from rayrdma.actors.replicated.persistence.pool_replay import POOL_NAME_PREFIX
-from rayrdma.actors.replicated.replica.journaler import JOURNAL_JOB
-from rayrdma.actors.replicated.spec.status import Failure
+from rayrdma.framework.api.cluster_status import collect_statuses
+from rayrdma.framework.caller.refs.pooled_ref import PooledRef
+from rayrdma.framework.directory import pool_registry
+from rayrdma.framework.persistence.pool_replay import POOL_NAME_PREFIX
+from rayrdma.framework.replica.journaler import JOURNAL_JOB
+from rayrdma.framework.spec.status import Failure
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.testing.world.world import World
-from tests.actors.leftovers import wait_for
-from tests.actors.shop import Shop
+from tests.framework.shop import Shop
+from tests.leftovers import wait_for
 
 FULL = "No space left on device"
 MEMBER = PooledRef.__new__(PooledRef)

@@ -14,26 +14,26 @@ from ray.util.queue import Full
 
 import rayrdma
 from rayrdma import UsageError
-from rayrdma.actors.replicated.api.replicated_class import _describe_for_pool
-from rayrdma.actors.replicated.code.bundle import NO_CODE
-from rayrdma.actors.replicated.code.cross_version import FOREIGN_CODE_MESSAGE
-from rayrdma.actors.replicated.code.importer import BundleImporter, make_pool_class_loader
-from rayrdma.actors.replicated.common.subprocess_call import call_in_subprocess
-from rayrdma.actors.replicated.directory.namespaces import running_actor_names
-from rayrdma.actors.replicated.persistence.pool_replay import call_on_stored_pool, replay_pool
-from rayrdma.actors.replicated.persistence.records import Snapshot
-from rayrdma.actors.replicated.spec.settings import POOL_KIND
 from rayrdma.cli import main
+from rayrdma.framework.api.replicated_class import _describe_for_pool
+from rayrdma.framework.code.bundle import NO_CODE
+from rayrdma.framework.code.cross_version import FOREIGN_CODE_MESSAGE
+from rayrdma.framework.code.importer import BundleImporter, make_pool_class_loader
+from rayrdma.framework.common.subprocess_call import call_in_subprocess
+from rayrdma.framework.core.pools.member_record import MemberRecord, read_class
+from rayrdma.framework.core.pools.pool_machine import Pool
+from rayrdma.framework.core.serde.instance import pack_state
+from rayrdma.framework.directory.namespaces import running_actor_names
+from rayrdma.framework.persistence.pool_replay import call_on_stored_pool, replay_pool
+from rayrdma.framework.persistence.records import Snapshot
+from rayrdma.framework.spec.settings import POOL_KIND
+from rayrdma.framework.storage.journal import StoredState
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.pools.member_record import MemberRecord, read_class
-from rayrdma.replication.pools.pool_machine import Pool
-from rayrdma.replication.serde.instance import pack_state
-from rayrdma.storage.journal import StoredState
-from tests.actors.bank import Account
-from tests.actors.leftovers import wait_for
-from tests.actors.pool_kills import PoolKills
-from tests.actors.replicated.persistence.test_storing import lose
 from tests.cli.command import environment
+from tests.framework.bank import Account
+from tests.framework.persistence.test_storing import lose
+from tests.kills.pool_kills import PoolKills
+from tests.leftovers import wait_for
 
 live = pytest.mark.live
 

@@ -8,7 +8,7 @@ import pytest
 import ray
 
 import rayrdma
-from tests.actors.replicated.directory import orders as release
+from tests.framework.directory import orders as release
 
 pytestmark = [pytest.mark.slow, pytest.mark.live]
 

@@ -13,7 +13,7 @@ import ray
 
 import rayrdma
 from rayrdma.laboratory.bench.ports import free_port
-from tests.actors.leftovers import wait_for
+from tests.leftovers import wait_for
 
 PROGRAM = """
 import sys
@@ -24,8 +24,8 @@ options = {"allow_multiple": True} if sys.argv[2] == "after" else {}
 with ray.init(sys.argv[1], log_to_driver=False, **options) as client:
     import enum
     import rayrdma
-    from rayrdma.actors.replicated.caller.sessions import placement_dialers
-    from rayrdma.actors.replicated.caller.refs import actor_ref
+    from rayrdma.framework.caller.sessions import placement_dialers
+    from rayrdma.framework.caller.refs import actor_ref
 
     print(rayrdma.Counter("outside").add())
 

@@ -5,9 +5,9 @@ import time
 import pytest
 
 import rayrdma
-from rayrdma.actors.ray_support.nodes import this_job
-from rayrdma.actors.replicated.directory.create import leave_pool_for_modules
-from rayrdma.actors.replicated.services import member_move
+from rayrdma.framework.directory.create import leave_pool_for_modules
+from rayrdma.framework.services import member_move
+from rayrdma.system.ray_support.nodes import this_job
 from tests.simulated import in_client
 
 

@@ -6,7 +6,7 @@ import time
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.hosting import manager_actor
+from rayrdma.framework.hosting import manager_actor
 from tests.simulated import in_client, restart_cluster
 from tests.tally import Tally
 

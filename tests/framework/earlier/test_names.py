@@ -15,9 +15,9 @@ from pathlib import Path
 import pytest
 
 import rayrdma
-from rayrdma import legacy
-from rayrdma.actors.replicated.caller.refs.pooled_ref import PooledRef
-from rayrdma.replication.pools.members import has_pooled_handle
+from rayrdma.framework.caller.refs.pooled_ref import PooledRef
+from rayrdma.framework.core.pools.members import has_pooled_handle
+from rayrdma.framework.earlier import names as legacy
 
 PINS = [
     line.split() for line in Path(__file__).with_name("stored_names.txt").read_text().splitlines() if line[0] != "#"
@@ -64,7 +64,7 @@ def test_a_stored_name_resolves_with_its_layout(pin):
 
 def test_the_strings_in_stored_data_are_unchanged():
     values = set()
-    for package in map(import_module, ("rayrdma.replication", "rayrdma.actors.replicated")):
+    for package in map(import_module, ("rayrdma.framework", "rayrdma.transports.blobs")):
         for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
             constants = vars(import_module(module.name)).items()
             values |= {value for name, value in constants if name.isupper() and isinstance(value, str)}
@@ -88,7 +88,7 @@ def test_a_pickle_finds_a_moved_module_by_its_old_name(old):
 def test_a_moved_package_leads_to_its_modules_and_to_no_others():
     assert load("rayrdma.actors.objects.refs.pooled_ref", "PooledRef") is PooledRef
     load("rayrdma.actors.objects.handle", "Handle")
-    assert not hasattr(import_module("rayrdma.actors.replicated"), "handle")
+    assert not hasattr(import_module("rayrdma.framework"), "handle")
     with pytest.raises(ModuleNotFoundError, match=r"objects\.refs\.nothing"):
         load("rayrdma.actors.objects.refs.nothing", "Nothing")
 
@@ -97,7 +97,7 @@ OLD_USES = {
     "import rayrdma.checks": "ModuleNotFoundError",
     "from rayrdma.faults.plan import Crash": "ModuleNotFoundError",
     "from rayrdma import simulator": "ImportError",
-    "from rayrdma.replication import machine": "ImportError",
+    "from rayrdma.replication import machine": "ModuleNotFoundError",
     "importlib.import_module('rayrdma.experiment')": "ModuleNotFoundError",
     "rayrdma.results.result.Result": "AttributeError",
     "rayrdma.together": "AttributeError",
@@ -145,8 +145,9 @@ def test_every_moved_name_leads_to_its_successor():
 
 
 def test_a_pool_recognizes_handles_under_the_current_and_the_released_name():
-    released = (Path(__file__).parent / "released/files/5ff93e9/pool.backup").read_bytes()
+    released = (Path(__file__).parents[2] / "released/files/5ff93e9/pool.backup").read_bytes()
     assert has_pooled_handle(released)
     assert has_pooled_handle(b"crayrdma.actors.objects.refs.pooled_ref\nPooledRef\n.")
+    assert has_pooled_handle(b"crayrdma.actors.replicated.caller.refs.pooled_ref\nPooledRef\n.")
     assert has_pooled_handle(pickle.dumps(PooledRef))
     assert not has_pooled_handle(pickle.dumps(legacy.LegacyFinder))

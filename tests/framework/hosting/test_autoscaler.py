@@ -13,7 +13,7 @@ from ray.autoscaler._private.fake_multi_node.node_provider import FAKE_HEAD_NODE
 from ray.util import get_node_ip_address
 
 from rayrdma.laboratory.bench.ports import free_port
-from tests.actors.leftovers import processes, wait_for
+from tests.leftovers import processes, wait_for
 
 PROGRAM = """
 import sys, time

@@ -3,7 +3,7 @@
 import pytest
 import ray
 
-from rayrdma.actors.ray_support import autoscaler
+from rayrdma.system.ray_support import autoscaler
 
 
 @pytest.mark.versions

@@ -7,13 +7,13 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.ray_support.nodes import NAMESPACE, addresses
-from rayrdma.actors.replicated.caller.refs.ray_actors import stop_helper_actors
-from rayrdma.actors.replicated.hosting import creation
-from rayrdma.actors.replicated.hosting.manager_actor import ActorManager
-from rayrdma.actors.replicated.hosting.memory_actor import LogMemoryHost
-from rayrdma.actors.replicated.replica import clock
-from rayrdma.replication.consensus.log_clock import SAVED_OFFSET_TOLERANCE_NS
+from rayrdma.framework.caller.refs.ray_actors import stop_helper_actors
+from rayrdma.framework.core.consensus.log_clock import SAVED_OFFSET_TOLERANCE_NS
+from rayrdma.framework.hosting import creation
+from rayrdma.framework.hosting.manager_actor import ActorManager
+from rayrdma.framework.hosting.memory_actor import LogMemoryHost
+from rayrdma.framework.replica import clock
+from rayrdma.system.ray_support.nodes import NAMESPACE, addresses
 from tests.simulated import in_client, restart_cluster
 from tests.tally import Tally
 

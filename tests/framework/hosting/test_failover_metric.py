@@ -5,8 +5,8 @@ import signal
 import time
 
 import rayrdma
-from rayrdma.actors.replicated.hosting.metrics import FAILOVER_WINDOW_S, recent_failovers
-from rayrdma.actors.replicated.spec.status import MAX_LISTED_LEADERS
+from rayrdma.framework.hosting.metrics import FAILOVER_WINDOW_S, recent_failovers
+from rayrdma.framework.spec.status import MAX_LISTED_LEADERS
 
 
 class Tally:

@@ -6,10 +6,10 @@ from unittest.mock import Mock
 import pytest
 
 import rayrdma
-from rayrdma.actors.ray_support import nodes
-from rayrdma.actors.replicated.hosting import creation
-from rayrdma.actors.replicated.hosting.placement import choose_nodes
-from rayrdma.actors.replicated.node import port_check
+from rayrdma.framework.hosting import creation
+from rayrdma.framework.hosting.placement import choose_nodes
+from rayrdma.framework.node import port_check
+from rayrdma.system.ray_support import nodes
 from tests.simulated import in_client
 from tests.tally import Tally
 
@@ -32,8 +32,8 @@ def test_a_node_that_fails_during_the_choice_of_nodes_is_no_usage_error(monkeypa
     reachable = iter([("a", "b", "c")])
     monkeypatch.setattr(nodes, "this_node_id", lambda: "a")
     monkeypatch.setattr(nodes, "_nodes_not_draining", list)
-    monkeypatch.setattr("rayrdma.actors.replicated.hosting.placement.nodes_with_gpus", set)
-    monkeypatch.setattr("rayrdma.actors.replicated.hosting.placement.addresses", dict)
+    monkeypatch.setattr("rayrdma.framework.hosting.placement.nodes_with_gpus", set)
+    monkeypatch.setattr("rayrdma.framework.hosting.placement.addresses", dict)
     needs = Mock(first=lambda count, *_: next(reachable))  # a second probe could find fewer nodes
     assert choose_nodes("visits", 3, None, needs) == ("a", "b", "c")
 

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from rayrdma.actors.replicated.common import background_failures
-from rayrdma.actors.replicated.hosting import manager_actor, manager_jobs
-from rayrdma.actors.replicated.hosting.manager_actor import ActorManager
+from rayrdma.framework.common import background_failures
+from rayrdma.framework.hosting import manager_actor, manager_jobs
+from rayrdma.framework.hosting.manager_actor import ActorManager
 
 
 def manager_of(actor_id: str, removed: bool = False) -> Any:

@@ -17,11 +17,11 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.ray_support.nodes import actor_names
 from rayrdma.cli import main
-from rayrdma.storage import folder as storage_folder
-from tests.actors.leftovers import wait_for, wait_until_gone
-from tests.actors.shop import Shop
+from rayrdma.framework.storage import folder as storage_folder
+from rayrdma.system.ray_support.nodes import actor_names
+from tests.framework.shop import Shop
+from tests.leftovers import wait_for, wait_until_gone
 from tests.needs import require_user_namespaces
 
 
@@ -135,9 +135,9 @@ def test_the_name_of_an_actor_that_is_not_stored_is_released_with_its_shared_mem
 def test_full_file_systems_during_restarts_and_restores(private: tuple[str, Path], tmp_path: Path) -> None:
     require_user_namespaces()
     mounts = 'mount -t tmpfs -o size=96m tmpfs /dev/shm && mount -t tmpfs -o size=16m tmpfs "$1"'
-    script = f'{mounts} && exec "$0" -m tests.actors.full_disks "$1"'
+    script = f'{mounts} && exec "$0" -m tests.framework.full_disks "$1"'
     command = ["unshare", "--map-root-user", "--mount", "sh", "-c", script, sys.executable, str(tmp_path)]
-    done = subprocess.run(command, capture_output=True, text=True, cwd=Path(__file__).parents[4], timeout=300)
+    done = subprocess.run(command, capture_output=True, text=True, cwd=Path(__file__).parents[3], timeout=300)
     assert done.returncode == 0, done.stdout + done.stderr
 
 
@@ -148,7 +148,7 @@ def test_an_actor_on_three_nodes_survives_emptied_shared_memory(
 ) -> None:
     _, folder = private
     monkeypatch.setenv("RAY_TMPDIR", str(folder))
-    command = [sys.executable, "-m", "tests.actors.emptied_node", str(tmp_path)]
-    done = subprocess.run(command, capture_output=True, text=True, cwd=Path(__file__).parents[4], timeout=300)
+    command = [sys.executable, "-m", "tests.framework.emptied_node", str(tmp_path)]
+    done = subprocess.run(command, capture_output=True, text=True, cwd=Path(__file__).parents[3], timeout=300)
     shutil.rmtree(folder / "ray")
     assert done.returncode == 0, done.stdout + done.stderr

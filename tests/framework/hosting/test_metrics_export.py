@@ -9,13 +9,13 @@ from urllib.parse import unquote
 import pytest
 from msgspec.structs import replace
 
-from rayrdma.actors.replicated.common.metric_labels import metric_label
-from rayrdma.actors.replicated.hosting import metrics
-from rayrdma.actors.replicated.spec.status import MailStatus, ReplicaStatus, Status
+from rayrdma.framework.common.metric_labels import metric_label
+from rayrdma.framework.hosting import metrics
+from rayrdma.framework.spec.status import MailStatus, ReplicaStatus, Status
 from rayrdma.laboratory.bench.ports import free_port
-from tests.actors.heads import head
-from tests.actors.leftovers import wait_until_gone
-from tests.actors.monitoring import scrape
+from tests.heads import head
+from tests.leftovers import wait_until_gone
+from tests.monitoring import scrape
 
 LONG_NAME = "注文" * 500
 PROGRAM = f"""

@@ -14,10 +14,10 @@ import os, signal
 import ray, rayrdma
 from ray.cluster_utils import Cluster
 from ray.core.generated.autoscaler_pb2 import DRAIN_NODE_REASON_PREEMPTION as PREEMPTION
-from rayrdma.actors.ray_support.nodes import actor_names, addresses
-from rayrdma.actors.ray_support.cluster import _minimal_ray
-from rayrdma.actors.ray_support.fork_server import ForkServer
-from tests.actors.leftovers import wait_for
+from rayrdma.system.ray_support.nodes import actor_names, addresses
+from rayrdma.system.ray_support.cluster import _minimal_ray
+from rayrdma.system.ray_support.fork_server import ForkServer
+from tests.leftovers import wait_for
 
 # Workers are forks, as in our own Ray: these nodes start forty.
 folder = os.environ["RAY_TMPDIR"] + "/ray"

@@ -5,9 +5,9 @@ import time
 import pytest
 
 import rayrdma
-from rayrdma.actors.ray_support.nodes import addresses, nodes_satisfying, this_node_id
-from rayrdma.actors.replicated.directory.create import leave_pool
-from rayrdma.clusters.needs import ANY
+from rayrdma.framework.directory.create import leave_pool
+from rayrdma.system.needs import ANY
+from rayrdma.system.ray_support.nodes import addresses, nodes_satisfying, this_node_id
 from tests.simulated import restart_cluster
 from tests.tally import Tally
 

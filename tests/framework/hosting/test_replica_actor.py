@@ -3,7 +3,7 @@
 import pytest
 import ray
 
-from rayrdma.actors.replicated.hosting.replica_actor import ReplicaActor
+from rayrdma.framework.hosting.replica_actor import ReplicaActor
 
 pytestmark = pytest.mark.live
 

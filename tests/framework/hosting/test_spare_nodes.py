@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from rayrdma.actors.replicated.hosting import spare_nodes
+from rayrdma.framework.hosting import spare_nodes
 
 NODE = "ab" * 28
 

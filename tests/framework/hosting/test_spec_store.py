@@ -11,8 +11,8 @@ import pytest
 from ray.experimental.internal_kv import _internal_kv_list
 
 import rayrdma
-from rayrdma.actors.ray_support.nodes import NAMESPACE
-from tests.actors.leftovers import wait_for
+from rayrdma.system.ray_support.nodes import NAMESPACE
+from tests.leftovers import wait_for
 
 STATE_BYTES = 68 << 20
 CREATES = f"""

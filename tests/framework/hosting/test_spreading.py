@@ -8,11 +8,11 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.ray_support import autoscaler
-from rayrdma.actors.replicated.hosting import manager_actor, placement, spreading
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.clusters.needs import ANY, Needs
-from rayrdma.replication.consensus.log import Replica
+from rayrdma.framework.core.consensus.log import Replica
+from rayrdma.framework.hosting import manager_actor, placement, spreading
+from rayrdma.framework.node.log_directory import LogDirectory
+from rayrdma.system.needs import ANY, Needs
+from rayrdma.system.ray_support import autoscaler
 from tests.simulated import in_client, restart_cluster
 from tests.simulation.actors import SOURCES
 from tests.tally import Tally as DecoratedTally

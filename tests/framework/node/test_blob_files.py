@@ -7,12 +7,12 @@ import sys
 
 import pytest
 
-from rayrdma.actors.replicated.common.forked_call import fork_call
-from rayrdma.actors.replicated.replica.forked_blobs import fork_with_blobs
-from rayrdma.replication.blobs.blob import PrivateMapping, id_of, private_copy
-from rayrdma.replication.serde.values import dump, load
+from rayrdma.framework.common.forked_call import fork_call
+from rayrdma.framework.core.serde.values import dump, load
+from rayrdma.framework.replica.forked_blobs import fork_with_blobs
 from rayrdma.transports import blob_files
 from rayrdma.transports.blob_files import BlobFiles
+from rayrdma.transports.blobs.blob import PrivateMapping, id_of, private_copy
 
 DATA = bytes(range(256)) * 2048
 CHILD = """

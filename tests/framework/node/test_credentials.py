@@ -14,16 +14,16 @@ import ray
 from pyarrow import fs
 
 import rayrdma
-from rayrdma.actors.replicated.directory.namespaces import running_actor_names
 from rayrdma.cli import main
+from rayrdma.framework.directory.namespaces import running_actor_names
+from rayrdma.framework.storage.credentials import keyring
+from rayrdma.framework.storage.files import open_storage_files
+from rayrdma.framework.storage.operations import Get, Put
+from rayrdma.framework.storage.paths import normalize_storage_path
 from rayrdma.model.errors import UsageError
-from rayrdma.storage.credentials import keyring
-from rayrdma.storage.files import open_storage_files
-from rayrdma.storage.operations import Get, Put
-from rayrdma.storage.paths import normalize_storage_path
-from tests.actors.leftovers import wait_for
-from tests.actors.replicated.persistence.test_bucket import USER, Server, server  # noqa: F401 - a fixture
-from tests.actors.replicated.persistence.test_storing import Shop, begin, lose, spec_of
+from tests.framework.persistence.test_bucket import USER, Server, server  # noqa: F401 - a fixture
+from tests.framework.persistence.test_storing import Shop, begin, lose, spec_of
+from tests.leftovers import wait_for
 
 SECRET, ROTATED = USER["MINIO_ROOT_PASSWORD"], "rotated-key"
 

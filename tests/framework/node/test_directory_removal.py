@@ -2,7 +2,7 @@
 
 import os
 
-from rayrdma.actors.replicated.node import log_directory
+from rayrdma.framework.node import log_directory
 
 
 def test_a_file_that_a_replica_adds_during_the_removal_is_removed_too(tmp_path, monkeypatch):

@@ -11,17 +11,17 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from rayrdma.actors.ray_support import ray_private
-from rayrdma.actors.replicated.caller.sessions.session_pool import SessionPool
-from rayrdma.actors.replicated.node import ray_user, segments
-from rayrdma.actors.replicated.node.dialing import LocalDialer
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.actors.replicated.node.segments import MachineShare
-from rayrdma.actors.replicated.spec.limits import shape_for
+from rayrdma.framework.caller.sessions.session_pool import SessionPool
+from rayrdma.framework.core.consensus.entries import MemorySet
+from rayrdma.framework.node import ray_user, segments
+from rayrdma.framework.node.dialing import LocalDialer
+from rayrdma.framework.node.log_directory import LogDirectory
+from rayrdma.framework.node.segments import MachineShare
+from rayrdma.framework.spec.limits import shape_for
 from rayrdma.model.operations import READ, WRITE
 from rayrdma.model.permissions import everyone
 from rayrdma.model.regions import ENCODE, Region
-from rayrdma.replication.consensus.entries import MemorySet
+from rayrdma.system.ray_support import ray_private
 from rayrdma.transports import ownership
 from rayrdma.transports.connection import PENDING
 from rayrdma.transports.direct import Direct

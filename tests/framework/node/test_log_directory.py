@@ -13,16 +13,16 @@ from typing import Any
 
 import pytest
 
-from rayrdma.actors.process.omega import is_process_running
-from rayrdma.actors.replicated.node.dialing import LocalDialer
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.actors.replicated.node.segments import MachineShare
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
-from rayrdma.actors.replicated.spec.limits import shape_for
+from rayrdma.framework.core.consensus.entries import MemorySet
+from rayrdma.framework.node.dialing import LocalDialer
+from rayrdma.framework.node.log_directory import LogDirectory
+from rayrdma.framework.node.segments import MachineShare
+from rayrdma.framework.spec.actor_spec import ActorSpec
+from rayrdma.framework.spec.limits import shape_for
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.consensus.entries import MemorySet
+from rayrdma.system.process.omega import is_process_running
 from rayrdma.transports.local_socket import LocalSocket
-from tests.actors.leftovers import wait_for, wait_until_gone
+from tests.leftovers import wait_for, wait_until_gone
 
 
 def test_a_folder_made_after_ray_has_ended_is_removed() -> None:

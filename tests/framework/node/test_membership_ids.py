@@ -1,6 +1,6 @@
 """A process id that has moved to another node says nothing about the processes on this one."""
 
-from rayrdma.actors.replicated.node.membership import Membership
+from rayrdma.framework.node.membership import Membership
 
 
 def test_an_id_of_another_node_has_neither_a_pid_nor_a_mutex(tmp_path):

@@ -8,13 +8,13 @@ from unittest.mock import Mock
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.caller.refs import gateway_selector
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
-from rayrdma.actors.replicated.node import membership
-from rayrdma.actors.replicated.node.errors import DirectoryGone
-from rayrdma.actors.replicated.node.membership import Membership
+from rayrdma.framework.caller.refs import gateway_selector
+from rayrdma.framework.caller.refs.actor_ref import ActorRef
+from rayrdma.framework.node import membership
+from rayrdma.framework.node.errors import DirectoryGone
+from rayrdma.framework.node.membership import Membership
 from rayrdma.model.errors import EnvironmentProblem
-from tests.actors import heads
+from tests import heads
 from tests.cli.command import environment
 
 CONTAINER = "unshare", "--pid", "--fork", "--mount-proc", "--kill-child", "setsid"

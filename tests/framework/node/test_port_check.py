@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from rayrdma.actors.replicated.node import port_check
-from rayrdma.actors.replicated.node.segments import MachineShare
+from rayrdma.framework.node import port_check
+from rayrdma.framework.node.segments import MachineShare
 from rayrdma.laboratory.bench.ports import free_port
 from rayrdma.model.errors import EnvironmentProblem
 

@@ -6,10 +6,10 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.ray_support import head_requests
+from rayrdma.system.ray_support import head_requests
 from rayrdma.testing import SimulatedCluster
-from tests.actors.replicated.outside.callees import Async, Office, apply, create, double, receive
-from tests.actors.replicated.steps.samples import do
+from tests.framework.outside.callees import Async, Office, apply, create, double, receive
+from tests.framework.steps.samples import do
 from tests.simulation.head_requests import forbid_head_requests_under_lock
 
 

@@ -8,8 +8,8 @@ import ray
 
 import rayrdma
 from rayrdma.testing import SimulatedCluster
-from tests.actors.replicated.outside.callees import Office, create
-from tests.actors.volatile import LIBRARY
+from tests.framework.outside.callees import Office, create
+from tests.framework.volatile import LIBRARY
 from tests.simulation.mutants.mutant import Mutant
 from tests.simulation.test_execution_rules import install
 

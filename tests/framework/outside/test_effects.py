@@ -9,11 +9,11 @@ import ray
 from ray.exceptions import ActorDiedError, GetTimeoutError
 
 import rayrdma
-from rayrdma.replication.consensus.interface import Moment
-from rayrdma.replication.serde.calls import error_in, pack
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.consensus.interface import Moment
+from rayrdma.framework.core.serde.calls import error_in, pack
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
 from rayrdma.testing import SimulatedCluster
-from tests.actors.replicated.outside.callees import Account, Async, Office, Plain, apply, create, double
+from tests.framework.outside.callees import Account, Async, Office, Plain, apply, create, double
 from tests.simulation import patching
 
 

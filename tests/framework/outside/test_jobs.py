@@ -9,7 +9,7 @@ import textwrap
 import pytest
 
 from rayrdma.model.errors import EnvironmentProblem
-from tests.actors.replicated.outside.releases import write_release
+from tests.framework.outside.releases import write_release
 
 pytestmark = [pytest.mark.live, pytest.mark.slow, pytest.mark.timeout(900)]  # each starts dozens of interpreters
 

@@ -6,11 +6,11 @@ import pytest
 import ray
 from ray.exceptions import ActorUnavailableError
 
-from rayrdma.actors.replicated.outside.handles import real_handle
-from rayrdma.actors.replicated.replica import call_launcher
-from rayrdma.actors.replicated.replica.election import HANDOVER_S
+from rayrdma.framework.outside.handles import real_handle
+from rayrdma.framework.replica import call_launcher
+from rayrdma.framework.replica.election import HANDOVER_S
 from rayrdma.testing import SimulatedCluster
-from tests.actors.replicated.outside.callees import Office, Plain, create
+from tests.framework.outside.callees import Office, Plain, create
 from tests.simulation.mutants.mutant import Mutant
 from tests.simulation.test_execution_rules import install, leader_of
 

@@ -20,7 +20,7 @@ from ray.util.placement_group import PlacementGroup
 from ray.util.scheduling_strategies import PlacementGroupSchedulingStrategy
 
 import rayrdma
-from tests.actors.replicated.outside.callees import (
+from tests.framework.outside.callees import (
     Async,
     Office,
     Plain,
@@ -30,7 +30,7 @@ from tests.actors.replicated.outside.callees import (
     create,
     double,
 )
-from tests.actors.replicated.steps.samples import do, do_async
+from tests.framework.steps.samples import do, do_async
 
 pytestmark = [pytest.mark.live, pytest.mark.slow, pytest.mark.versions]
 

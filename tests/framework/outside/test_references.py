@@ -16,10 +16,10 @@ from ray.exceptions import (
 )
 
 import rayrdma
-from rayrdma.replication.coroutines import tail
-from rayrdma.replication.state_machine import context
+from rayrdma.framework.core.coroutines import tail
+from rayrdma.framework.core.state_machine import context
 from rayrdma.testing import SimulatedCluster
-from tests.actors.replicated.outside.callees import (
+from tests.framework.outside.callees import (
     Account,
     Async,
     Bank,

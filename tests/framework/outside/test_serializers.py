@@ -4,12 +4,12 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.replication.serde.calls import pack
-from rayrdma.replication.serde.instance import pack_state
-from rayrdma.replication.serde.values import load
-from tests.actors.replicated.outside.callees import Client, Plain, Registering, apply, create, register
-from tests.actors.replicated.outside.test_real_ray import kill_leader
-from tests.actors.replicated.steps.samples import do
+from rayrdma.framework.core.serde.calls import pack
+from rayrdma.framework.core.serde.instance import pack_state
+from rayrdma.framework.core.serde.values import load
+from tests.framework.outside.callees import Client, Plain, Registering, apply, create, register
+from tests.framework.outside.test_real_ray import kill_leader
+from tests.framework.steps.samples import do
 
 
 @pytest.fixture(autouse=True)

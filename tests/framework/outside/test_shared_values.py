@@ -6,13 +6,13 @@ import weakref
 import pytest
 import ray
 
-from rayrdma.actors.replicated.outside import references, shared_puts
-from rayrdma.replication.serde.calls import pack
-from rayrdma.replication.serde.inputs import with_inputs
-from rayrdma.replication.state_machine.outbox import Outbox
-from rayrdma.replication.state_machine.outbox_records import Collect, OutsideCall, Receiver, Settlement
-from tests.actors.replicated.outside.callees import Async, Office, Plain, apply, create, double
-from tests.actors.replicated.steps.samples import do_async
+from rayrdma.framework.core.serde.calls import pack
+from rayrdma.framework.core.serde.inputs import with_inputs
+from rayrdma.framework.core.state_machine.outbox import Outbox
+from rayrdma.framework.core.state_machine.outbox_records import Collect, OutsideCall, Receiver, Settlement
+from rayrdma.framework.outside import references, shared_puts
+from tests.framework.outside.callees import Async, Office, Plain, apply, create, double
+from tests.framework.steps.samples import do_async
 
 SIZE = 300_000
 CALLS = 12

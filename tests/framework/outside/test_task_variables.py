@@ -4,8 +4,8 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.replicated.outside import task_variables
-from rayrdma.replication.state_machine.context import current_context
+from rayrdma.framework.core.state_machine.context import current_context
+from rayrdma.framework.outside import task_variables
 
 pytestmark = pytest.mark.world
 OWN = {"runtime_env": {"env_vars": {"API_KEY": "top-secret"}}}

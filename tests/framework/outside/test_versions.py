@@ -11,21 +11,21 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.replicated.api import upgrade
-from rayrdma.actors.replicated.code import masked_files
-from rayrdma.actors.replicated.code.bundle import NO_CODE, bundle_class
-from rayrdma.actors.replicated.code.relative_paths import stale_relative_path
-from rayrdma.actors.replicated.directory.recovery import restore_all
-from rayrdma.actors.replicated.hosting import creation
-from rayrdma.actors.replicated.replica.missing_environment import find_missing
-from rayrdma.actors.replicated.spec.job_environment import NO_ENVIRONMENT, JobEnvironment
+from rayrdma.framework.api import upgrade
+from rayrdma.framework.code import masked_files
+from rayrdma.framework.code.bundle import NO_CODE, bundle_class
+from rayrdma.framework.code.relative_paths import stale_relative_path
+from rayrdma.framework.core.state_machine.earlier_code import JOB_CODE
+from rayrdma.framework.core.state_machine.outbox import Outbox
+from rayrdma.framework.core.state_machine.outbox_records import OutsideCall, Receiver, Settlement
+from rayrdma.framework.directory.recovery import restore_all
+from rayrdma.framework.hosting import creation
+from rayrdma.framework.replica.missing_environment import find_missing
+from rayrdma.framework.spec.job_environment import NO_ENVIRONMENT, JobEnvironment
+from rayrdma.framework.storage.paths import storage_path_of
 from rayrdma.model.errors import EnvironmentProblem, UsageError
-from rayrdma.replication.state_machine.earlier_code import JOB_CODE
-from rayrdma.replication.state_machine.outbox import Outbox
-from rayrdma.replication.state_machine.outbox_records import OutsideCall, Receiver, Settlement
-from rayrdma.storage.paths import storage_path_of
 from rayrdma.testing import SimulatedCluster
-from tests.actors.replicated.outside.releases import write_release
+from tests.framework.outside.releases import write_release
 
 
 def unload():

@@ -6,8 +6,8 @@ import os
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.persistence.backups import accept_replay
-from tests.actors.volatile import LIBRARY
+from rayrdma.framework.persistence.backups import accept_replay
+from tests.framework.volatile import LIBRARY
 from tests.simulation.mutants.mutant import Mutant
 from tests.simulation.test_execution_rules import install
 

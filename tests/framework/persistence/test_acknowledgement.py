@@ -12,18 +12,18 @@ from typing import Any
 
 import pytest
 
-from rayrdma.actors.replicated.caller.sessions.blocking import LogClient, result
-from rayrdma.actors.replicated.node.dialing import LocalDialer
-from rayrdma.actors.replicated.replica.runner import LocalReplica
+from rayrdma.framework.caller.sessions.blocking import LogClient, result
+from rayrdma.framework.core.consensus.entries import Batch, Command, Open
+from rayrdma.framework.core.consensus.sessions import AskAgain
+from rayrdma.framework.core.serde.calls import pack
+from rayrdma.framework.node.dialing import LocalDialer
+from rayrdma.framework.replica.runner import LocalReplica
+from rayrdma.framework.storage.epochs import claim_epoch
+from rayrdma.framework.storage.files import StorageProblem, open_storage_files, run_storage_steps
+from rayrdma.framework.storage.journal import Moved
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.entries import Batch, Command, Open
-from rayrdma.replication.consensus.sessions import AskAgain
-from rayrdma.replication.serde.calls import pack
-from rayrdma.storage.epochs import claim_epoch
-from rayrdma.storage.files import StorageProblem, open_storage_files, run_storage_steps
-from rayrdma.storage.journal import Moved
-from tests.actors.leftovers import wait_for
-from tests.actors.replicated.persistence.test_storing import begin, leading, log_of, spec_of, stored_slots
+from tests.framework.persistence.test_storing import begin, leading, log_of, spec_of, stored_slots
+from tests.leftovers import wait_for
 
 
 @pytest.mark.slow
@@ -54,7 +54,7 @@ def test_who_asks_in_the_leaders_process_hears_only_what_is_stored(tmp_path: Pat
                 return super().get()
 
         monkeypatch.setattr(replica, "submit", partial(replica.submit, more=True))
-        monkeypatch.setattr("rayrdma.actors.replicated.replica.local_calls.SimpleQueue", DecidedLater)
+        monkeypatch.setattr("rayrdma.framework.replica.local_calls.SimpleQueue", DecidedLater)
         assert result(local.calls.try_execute(Command(session, 1, 1, "sell", pack((3,))))) == 3
         local.leave()
     assert begin(spec_of(tmp_path))[1] == 3

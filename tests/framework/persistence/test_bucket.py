@@ -20,18 +20,18 @@ import ray
 from ray.exceptions import GetTimeoutError
 
 import rayrdma
-from rayrdma.actors.replicated.caller.refs.actor_ref import find_running_actor
-from rayrdma.actors.replicated.directory.namespaces import running_actor_names
+from rayrdma.framework.caller.refs.actor_ref import find_running_actor
+from rayrdma.framework.directory.namespaces import running_actor_names
+from rayrdma.framework.storage.bucket import MAX_CONCURRENT_UPLOADS
+from rayrdma.framework.storage.files import open_storage_files, run_storage_steps
+from rayrdma.framework.storage.journal_reader import read_epoch
+from rayrdma.framework.storage.journal_writer import JournalWriter, write_snapshot
 from rayrdma.laboratory.bench.ports import free_port
-from rayrdma.replication.blobs.blob import MAX_BLOB_BYTES, blob_in_heap
-from rayrdma.replication.blobs.bundle import new_bundle
-from rayrdma.storage.bucket import MAX_CONCURRENT_UPLOADS
-from rayrdma.storage.files import open_storage_files, run_storage_steps
-from rayrdma.storage.journal_reader import read_epoch
-from rayrdma.storage.journal_writer import JournalWriter, write_snapshot
-from tests.actors.leftovers import wait_for
-from tests.actors.replicated.persistence.test_storing import Shop, lose
-from tests.storage.slow_proxy import slow_proxy
+from rayrdma.transports.blobs.blob import MAX_BLOB_BYTES, blob_in_heap
+from rayrdma.transports.blobs.bundle import new_bundle
+from tests.framework.persistence.test_storing import Shop, lose
+from tests.framework.storage.slow_proxy import slow_proxy
+from tests.leftovers import wait_for
 
 pytestmark = [
     pytest.mark.live,

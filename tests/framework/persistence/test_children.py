@@ -4,8 +4,8 @@ import pytest
 from ray.exceptions import ActorDiedError
 
 import rayrdma
-from rayrdma.actors.replicated.directory.namespaces import running_actor_names
-from rayrdma.actors.replicated.persistence import backups
+from rayrdma.framework.directory.namespaces import running_actor_names
+from rayrdma.framework.persistence import backups
 from tests.simulated import restart_cluster
 from tests.tally import Tally
 

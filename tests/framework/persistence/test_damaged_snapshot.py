@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.actors.replicated.persistence import backups
-from rayrdma.storage.file_names import snapshot_name
-from tests.actors.replicated.persistence.test_storing import begin, sell, spec_of
+from rayrdma.framework.persistence import backups
+from rayrdma.framework.storage.file_names import snapshot_name
+from tests.framework.persistence.test_storing import begin, sell, spec_of
 
 
 @pytest.mark.slow

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.persistence.backups import drop_coroutines
-from rayrdma.replication.coroutines.frames import code_index
+from rayrdma.framework.core.coroutines.frames import code_index
+from rayrdma.framework.persistence.backups import drop_coroutines
 
 pytestmark = pytest.mark.world
 

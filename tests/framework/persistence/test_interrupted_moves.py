@@ -7,21 +7,21 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.ray_support.nodes import actor_names
-from rayrdma.actors.replicated.caller.refs.pooled_ref import MoveFailed
-from rayrdma.actors.replicated.hosting import manager_actor
-from rayrdma.actors.replicated.persistence import backups, interrupted_moves
-from rayrdma.actors.replicated.services import member_move
+from rayrdma.framework.caller.refs.pooled_ref import MoveFailed
+from rayrdma.framework.hosting import manager_actor
+from rayrdma.framework.persistence import backups, interrupted_moves
+from rayrdma.framework.services import member_move
+from rayrdma.framework.storage.epochs import claim_epoch
+from rayrdma.framework.storage.file_names import provisional_marker_name
+from rayrdma.framework.storage.files import open_storage_files, run_storage_steps
+from rayrdma.framework.storage.journal_writer import write_snapshot
+from rayrdma.framework.storage.operations import Epochs, List, Put
+from rayrdma.framework.storage.paths import actor_path_of, list_actor_paths
 from rayrdma.laboratory.mutants.diff import read_patches
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.storage.epochs import claim_epoch
-from rayrdma.storage.file_names import provisional_marker_name
-from rayrdma.storage.files import open_storage_files, run_storage_steps
-from rayrdma.storage.journal_writer import write_snapshot
-from rayrdma.storage.operations import Epochs, List, Put
-from rayrdma.storage.paths import actor_path_of, list_actor_paths
-from tests.actors.replicated.directory.test_name_races import before, start_move, wait_for
-from tests.actors.replicated.services.test_moves import Move, Notes
+from rayrdma.system.ray_support.nodes import actor_names
+from tests.framework.directory.test_name_races import before, start_move, wait_for
+from tests.framework.services.test_moves import Move, Notes
 from tests.mutation import rejecting_missing_names
 from tests.simulated import in_client, restart_cluster
 from tests.simulation.mutants.mutant import Mutant

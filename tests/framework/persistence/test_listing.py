@@ -9,12 +9,12 @@ from functools import partial
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.common.subprocess_call import call_in_subprocess
-from rayrdma.actors.replicated.persistence import backups, isolation, pool_replay
-from rayrdma.actors.replicated.persistence.isolation import as_check, isolate_if_checking
 from rayrdma.cli import main
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.storage.paths import list_actor_paths
+from rayrdma.framework.common.subprocess_call import call_in_subprocess
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.persistence import backups, isolation, pool_replay
+from rayrdma.framework.persistence.isolation import as_check, isolate_if_checking
+from rayrdma.framework.storage.paths import list_actor_paths
 from tests.simulated import restart_cluster
 
 

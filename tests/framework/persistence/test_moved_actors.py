@@ -6,8 +6,8 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.replicated.caller.refs.ray_actors import gateways_of
-from rayrdma.replication.pools.member_table import MAX_MEMBER_BYTES
+from rayrdma.framework.caller.refs.ray_actors import gateways_of
+from rayrdma.framework.core.pools.member_table import MAX_MEMBER_BYTES
 from tests.simulated import restart_cluster
 
 

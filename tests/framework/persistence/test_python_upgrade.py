@@ -13,7 +13,7 @@ pytestmark = [pytest.mark.versions, pytest.mark.slow]
 DIGESTS = """
 import argparse, array, asyncio, collections, datetime, decimal, fractions, functools, http, io, ipaddress, pathlib
 import queue, random, re, string, threading, types, urllib.parse, uuid
-from rayrdma.replication.serde.digest import digest
+from rayrdma.framework.core.serde.digest import digest
 for source in [
     "pathlib.Path('/a/b')", "pathlib.Path('a') / 'b/c'", "pathlib.PurePath()", "pathlib.PureWindowsPath('c:/a')",
     "asyncio.Queue(2)", "asyncio.LifoQueue()", "queue.Queue()", "queue.PriorityQueue()", "asyncio.Lock()",

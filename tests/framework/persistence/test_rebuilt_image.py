@@ -75,7 +75,7 @@ class Shop:
 '''
 SIMULATE = """
 import contextlib, sys, rayrdma, shop
-from rayrdma.actors.replicated.persistence import backups
+from rayrdma.framework.persistence import backups
 from rayrdma.testing.world.world import World
 
 def read(storage):  # a backup's file would be on the simulated disk

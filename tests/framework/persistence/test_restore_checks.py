@@ -18,37 +18,37 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.replicated.caller.sessions.blocking import LogClient, result
-from rayrdma.actors.replicated.code.bundle import NO_CODE, bundle_class
-from rayrdma.actors.replicated.code.importer import USER_PROCESS_MODULES, BundleImporter
-from rayrdma.actors.replicated.common import background_failures
-from rayrdma.actors.replicated.common.subprocess_call import begin_step, call_in_subprocess
-from rayrdma.actors.replicated.node.dialing import LocalDialer
-from rayrdma.actors.replicated.persistence.backups import list_stored_actors
-from rayrdma.actors.replicated.persistence.ownership import begin_epoch
-from rayrdma.actors.replicated.persistence.pool_replay import DEFAULT_SETTINGS, POOL_NAME_PREFIX, read_stored_state
-from rayrdma.actors.replicated.replica import checkpoints
-from rayrdma.actors.replicated.replica.runner import LocalReplica
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, Storage
-from rayrdma.actors.replicated.spec.limits import NO_LIMIT, POOL_SHAPE, shape_for
-from rayrdma.actors.replicated.spec.settings import POOL_KIND
 from rayrdma.cli import main
+from rayrdma.framework.caller.sessions.blocking import LogClient, result
+from rayrdma.framework.code.bundle import NO_CODE, bundle_class
+from rayrdma.framework.code.importer import USER_PROCESS_MODULES, BundleImporter
+from rayrdma.framework.common import background_failures
+from rayrdma.framework.common.subprocess_call import begin_step, call_in_subprocess
+from rayrdma.framework.core.consensus.entries import Command, Open
+from rayrdma.framework.core.consensus.interface import TRANSACTION, Moment
+from rayrdma.framework.core.consensus.serving import ReadCall
+from rayrdma.framework.core.executor import stand_alone
+from rayrdma.framework.core.pools.member_record import MemberRecord, PooledClass, pooled_class_key
+from rayrdma.framework.core.pools.pool_machine import CREATE_MEMBER, EMPTY_POOL_SNAPSHOT
+from rayrdma.framework.core.serde import pickling
+from rayrdma.framework.core.serde.calls import pack
+from rayrdma.framework.core.serde.instance import pack_state
+from rayrdma.framework.node.dialing import LocalDialer
+from rayrdma.framework.persistence.backups import list_stored_actors
+from rayrdma.framework.persistence.ownership import begin_epoch
+from rayrdma.framework.persistence.pool_replay import DEFAULT_SETTINGS, POOL_NAME_PREFIX, read_stored_state
+from rayrdma.framework.replica import checkpoints
+from rayrdma.framework.replica.runner import LocalReplica
+from rayrdma.framework.spec.actor_spec import ActorSpec, Storage
+from rayrdma.framework.spec.limits import NO_LIMIT, POOL_SHAPE, shape_for
+from rayrdma.framework.spec.settings import POOL_KIND
+from rayrdma.framework.storage import files as storage_files
+from rayrdma.framework.storage.paths import actor_path_of
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.entries import Command, Open
-from rayrdma.replication.consensus.interface import TRANSACTION, Moment
-from rayrdma.replication.consensus.serving import ReadCall
-from rayrdma.replication.executor import stand_alone
-from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, pooled_class_key
-from rayrdma.replication.pools.pool_machine import CREATE_MEMBER, EMPTY_POOL_SNAPSHOT
-from rayrdma.replication.serde import pickling
-from rayrdma.replication.serde.calls import pack
-from rayrdma.replication.serde.instance import pack_state
-from rayrdma.storage import files as storage_files
-from rayrdma.storage.paths import actor_path_of
-from tests.actors.leftovers import wait_for
-from tests.actors.replicated.persistence.test_storing import log_of
-from tests.actors.volatile import LIBRARY, Declined, Volatile
+from tests.framework.persistence.test_storing import log_of
+from tests.framework.volatile import LIBRARY, Declined, Volatile
+from tests.leftovers import wait_for
 
 METHODS = dict.fromkeys((name for name in vars(Volatile) if not name.startswith("_")), False) | {"count": True}
 IDS = {"ledger": "0" * 16, "neighbour": "1" * 16}
@@ -133,8 +133,10 @@ class Cluster:
 @pytest.fixture(params=["stand-alone", "pooled"])
 def cluster(request, tmp_path, monkeypatch):
     monkeypatch.setattr(checkpoints, "IDLE_AFTER_S", 3_600)
-    monkeypatch.setattr("rayrdma.replication.executor.budget.TIME_DIVISOR", 0)  # a busy machine must not skip digests
-    monkeypatch.setattr("rayrdma.actors.replicated.persistence.records.OWNER_HEARTBEAT_TIMEOUT_S", 0)
+    monkeypatch.setattr(
+        "rayrdma.framework.core.executor.budget.TIME_DIVISOR", 0
+    )  # a busy machine must not skip digests
+    monkeypatch.setattr("rayrdma.framework.persistence.records.OWNER_HEARTBEAT_TIMEOUT_S", 0)
     monkeypatch.setenv(LIBRARY, "1")
     return Cluster(tmp_path / "storage", request.param == "pooled")
 
@@ -375,7 +377,7 @@ def test_ls_imports_nothing_from_the_working_directory(cluster, tmp_path):
         pass
     (tmp_path / "cloudpickle.py").write_text("raise SystemExit('imported from the working directory')")
     program = [sys.executable, "-P", "-m", "rayrdma", "ls", cluster.path, "--check", "--json"]
-    environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[4])}
+    environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[3])}
     listed = subprocess.run(program, cwd=tmp_path, env=environment, capture_output=True, check=True).stdout
     assert [(each["name"], each["trouble"]) for each in json.loads(listed)] == [("ledger", "")]
 
@@ -385,13 +387,13 @@ def test_ls_imports_nothing_from_the_working_directory(cluster, tmp_path):
 def test_a_program_that_owns_its_ray_leaves_nothing_to_replay(authenticated, tmp_path):
     program = """if True:
         import ray, rayrdma
-        from tests.actors.volatile import Volatile
+        from tests.framework.volatile import Volatile
         ray.init("local", include_dashboard=False, num_cpus=1)
         for name, pool in ("ledger", None), ("pooled", "test"):
             rayrdma.replicated(pool=pool)(Volatile).options(name=name).remote().add(1)
     """
     environment = os.environ | {"RAYRDMA_STORAGE_PATH": str(tmp_path), "RAY_TMPDIR": str(authenticated)}
-    subprocess.run([sys.executable, "-c", program], cwd=Path(__file__).parents[4], env=environment, check=True)
+    subprocess.run([sys.executable, "-c", program], cwd=Path(__file__).parents[3], env=environment, check=True)
     assert [
         read_stored_state(actor_path_of(tmp_path, name)).batches for name in ("ledger", POOL_NAME_PREFIX + "test")
     ] == [(), ()]

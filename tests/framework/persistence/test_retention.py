@@ -5,8 +5,8 @@ from dataclasses import replace
 import msgspec
 import pytest
 
-from rayrdma.actors.replicated.persistence.pool_replay import DEFAULT_SETTINGS
-from tests.actors.replicated.persistence.test_storing import begin, sell, spec_of
+from rayrdma.framework.persistence.pool_replay import DEFAULT_SETTINGS
+from tests.framework.persistence.test_storing import begin, sell, spec_of
 
 
 @pytest.mark.slow

@@ -5,11 +5,11 @@ import time
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.directory.namespaces import running_actor_names
-from rayrdma.actors.replicated.persistence import backups, ownership
-from rayrdma.storage.files import open_storage_files
-from rayrdma.storage.operations import Epochs, List
-from rayrdma.storage.paths import actor_path_of
+from rayrdma.framework.directory.namespaces import running_actor_names
+from rayrdma.framework.persistence import backups, ownership
+from rayrdma.framework.storage.files import open_storage_files
+from rayrdma.framework.storage.operations import Epochs, List
+from rayrdma.framework.storage.paths import actor_path_of
 from tests.simulated import restart_cluster
 
 in_any_layout = pytest.mark.parametrize("pool", [None, "pool"])

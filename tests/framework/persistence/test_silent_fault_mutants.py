@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 
 from rayrdma.laboratory.mutants.diff import read_patches
-from tests.actors.replicated.outside import test_task_variables
-from tests.actors.replicated.persistence import test_children, test_listing, test_variables
-from tests.actors.replicated.replica import test_changing_reads
+from tests.framework.outside import test_task_variables
+from tests.framework.persistence import test_children, test_listing, test_variables
+from tests.framework.replica import test_changing_reads
 from tests.mutation import rejecting_missing_names
 from tests.simulation.mutants.mutant import Mutant
 from tests.simulation.test_execution_rules import install

@@ -6,10 +6,10 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.replicated.caller.remote import channel
-from rayrdma.actors.replicated.persistence import storage_config
-from rayrdma.actors.replicated.replica import journaler
-from rayrdma.storage.folder import Folder
+from rayrdma.framework.caller.remote import channel
+from rayrdma.framework.persistence import storage_config
+from rayrdma.framework.replica import journaler
+from rayrdma.framework.storage.folder import Folder
 from tests.simulated import in_client, restart_cluster
 from tests.tally import Tally
 

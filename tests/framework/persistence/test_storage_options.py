@@ -10,16 +10,16 @@ from pathlib import Path
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.persistence.ownership import (
+from rayrdma.framework.core.consensus.interface import CodeUnavailable
+from rayrdma.framework.persistence.ownership import (
     begin_epoch,
     check_storage_is_shared,
 )
-from rayrdma.actors.replicated.persistence.records import similar_stored_names
+from rayrdma.framework.persistence.records import similar_stored_names
+from rayrdma.framework.storage.paths import actor_path_of
 from rayrdma.model.errors import EnvironmentProblem, UsageError
-from rayrdma.replication.consensus.interface import CodeUnavailable
-from rayrdma.storage.paths import actor_path_of
-from tests.actors.replicated.persistence.test_storing import begin, spec_of
-from tests.actors.shop import Shop
+from tests.framework.persistence.test_storing import begin, spec_of
+from tests.framework.shop import Shop
 
 
 @pytest.mark.live

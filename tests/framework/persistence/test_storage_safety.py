@@ -10,18 +10,18 @@ from typing import Any
 import msgspec
 import pytest
 
-from rayrdma.actors.ray_support.nodes import actor_names
-from rayrdma.actors.replicated.common import background_failures
-from rayrdma.actors.replicated.hosting import creation
-from rayrdma.actors.replicated.persistence.pool_replay import DEFAULT_SETTINGS
-from rayrdma.actors.replicated.replica.checkpoints import COLLECTION_JOB, SNAPSHOT_JOB, Checkpoints
+from rayrdma.framework.common import background_failures
+from rayrdma.framework.hosting import creation
+from rayrdma.framework.persistence.pool_replay import DEFAULT_SETTINGS
+from rayrdma.framework.replica.checkpoints import COLLECTION_JOB, SNAPSHOT_JOB, Checkpoints
+from rayrdma.framework.storage.files import Folder, StorageProblem, open_storage_files
+from rayrdma.framework.storage.journal_writer import JournalWriter
+from rayrdma.framework.storage.operations import Epochs, Operation
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.storage.files import Folder, StorageProblem, open_storage_files
-from rayrdma.storage.journal_writer import JournalWriter
-from rayrdma.storage.operations import Epochs, Operation
-from tests.actors.leftovers import wait_for
-from tests.actors.replicated.hosting.test_manager_recovery import shop_in
-from tests.actors.replicated.persistence.test_storing import begin, leading, sell, spec_of, stored_slots
+from rayrdma.system.ray_support.nodes import actor_names
+from tests.framework.hosting.test_manager_recovery import shop_in
+from tests.framework.persistence.test_storing import begin, leading, sell, spec_of, stored_slots
+from tests.leftovers import wait_for
 
 
 def fail_next(monkeypatch: pytest.MonkeyPatch, kind: type, times: int) -> None:
@@ -42,7 +42,7 @@ def test_a_restore_that_finds_a_port_closed_keeps_what_is_stored(
     def refuse(shares: object) -> None:
         raise EnvironmentProblem("the port is closed")
 
-    sell(begin(replace(spec_of(tmp_path), kind="tests.actors.shop.Shop"))[0], 3, 4)
+    sell(begin(replace(spec_of(tmp_path), kind="tests.framework.shop.Shop"))[0], 3, 4)
     with monkeypatch.context() as patched:
         patched.setattr(creation, "check_ports_reachable", refuse)
         with pytest.raises(EnvironmentProblem, match="the port is closed"):

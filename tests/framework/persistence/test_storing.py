@@ -26,43 +26,43 @@ import ray
 from ray.exceptions import GetTimeoutError
 
 import rayrdma
-from rayrdma.actors.process.omega import is_process_dead
-from rayrdma.actors.replicated.caller.refs.actor_ref import find_running_actor
-from rayrdma.actors.replicated.caller.refs.ray_actors import stop_helper_actors
-from rayrdma.actors.replicated.code.bundle import bundle_class
-from rayrdma.actors.replicated.directory.namespaces import running_actor_names
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.actors.replicated.node.segments import MachineShare
-from rayrdma.actors.replicated.persistence.ownership import (
+from rayrdma.cli import main
+from rayrdma.framework.caller.refs.actor_ref import find_running_actor
+from rayrdma.framework.caller.refs.ray_actors import stop_helper_actors
+from rayrdma.framework.code.bundle import bundle_class
+from rayrdma.framework.core.consensus.entries import Batch, Command, MemorySet, Open
+from rayrdma.framework.core.consensus.interface import UPGRADE
+from rayrdma.framework.core.lifecycle.replay import read_stored_batch
+from rayrdma.framework.core.serde.calls import pack
+from rayrdma.framework.directory.namespaces import running_actor_names
+from rayrdma.framework.node.log_directory import LogDirectory
+from rayrdma.framework.node.segments import MachineShare
+from rayrdma.framework.persistence.ownership import (
     begin_epoch,
     end_epoch,
     write_first_heartbeat,
 )
-from rayrdma.actors.replicated.persistence.records import read_last_heartbeat, read_snapshot
-from rayrdma.actors.replicated.persistence.storage_config import warn_not_stored
-from rayrdma.actors.replicated.replica.journaler import Journaler
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, Storage
-from rayrdma.actors.replicated.spec.limits import NO_LIMIT, shape_for
-from rayrdma.actors.replicated.spec.settings import Settings
-from rayrdma.cli import main
+from rayrdma.framework.persistence.records import read_last_heartbeat, read_snapshot
+from rayrdma.framework.persistence.storage_config import warn_not_stored
+from rayrdma.framework.replica.journaler import Journaler
+from rayrdma.framework.spec.actor_spec import ActorSpec, Storage
+from rayrdma.framework.spec.limits import NO_LIMIT, shape_for
+from rayrdma.framework.spec.settings import Settings
+from rayrdma.framework.storage.epochs import claim_epoch
+from rayrdma.framework.storage.file_names import snapshot_name
+from rayrdma.framework.storage.files import open_storage_files, run_storage_steps
+from rayrdma.framework.storage.journal import Moved, SignOfLife
+from rayrdma.framework.storage.journal_reader import read_epoch
+from rayrdma.framework.storage.journal_writer import JournalWriter
+from rayrdma.framework.storage.operations import Get, Put
+from rayrdma.framework.storage.paths import actor_path_of
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open
-from rayrdma.replication.consensus.interface import UPGRADE
-from rayrdma.replication.lifecycle.replay import read_stored_batch
-from rayrdma.replication.serde.calls import pack
-from rayrdma.storage.epochs import claim_epoch
-from rayrdma.storage.file_names import snapshot_name
-from rayrdma.storage.files import open_storage_files, run_storage_steps
-from rayrdma.storage.journal import Moved, SignOfLife
-from rayrdma.storage.journal_reader import read_epoch
-from rayrdma.storage.journal_writer import JournalWriter
-from rayrdma.storage.operations import Get, Put
-from rayrdma.storage.paths import actor_path_of
-from tests.actors import decorated_shop
-from tests.actors.leftovers import wait_for
-from tests.actors.shop import Shop, next_version
-from tests.actors.storage_kills import StorageKills
+from rayrdma.system.process.omega import is_process_dead
+from tests.framework import decorated_shop
+from tests.framework.shop import Shop, next_version
+from tests.kills.storage_kills import StorageKills
+from tests.leftovers import wait_for
 from tests.simulated import in_client
 
 
@@ -372,10 +372,10 @@ def test_a_handle_goes_on_with_an_object_that_was_lost(
     status = wait_for(lambda: (status := shop.status()).whole and status, "all replicas")
     lose(status.pool or "shop", status.leader.pid)
     wait_for(lambda: all(is_process_dead(replica.pid) for replica in status.replicas.values()), "all of them to end")
-    monkeypatch.setattr("rayrdma.actors.replicated.caller.call_router.PROBE_AFTER_IDLE_S", 3_600)
+    monkeypatch.setattr("rayrdma.framework.caller.call_router.PROBE_AFTER_IDLE_S", 3_600)
     with pytest.raises(ray.exceptions.ActorDiedError, match=r"^'shop' was lost during this call and has been restored"):
         shop.sell(100)
-    monkeypatch.setattr("rayrdma.actors.replicated.caller.call_router.PROBE_AFTER_IDLE_S", 0)
+    monkeypatch.setattr("rayrdma.framework.caller.call_router.PROBE_AFTER_IDLE_S", 0)
     assert (shop.sell(1), idle.sell(1), ray.get(remote.sell.remote(1))) == (4, 5, 6)
     stops.stop(delete=True)
     another = rayrdma.replicated(pool=pool_name)(Shop).options(name="shop").remote()

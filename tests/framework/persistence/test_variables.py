@@ -6,18 +6,18 @@ import cloudpickle
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.api import hidden_variables
-from rayrdma.actors.replicated.api.replicated_class import ReplicatedClass
-from rayrdma.actors.replicated.directory.recovery import restore_all
-from rayrdma.actors.replicated.hosting import creation
-from rayrdma.actors.replicated.persistence import backups, ownership
-from rayrdma.actors.replicated.persistence.pool_replay import read_stored_state
-from rayrdma.actors.replicated.persistence.records import read_description
-from rayrdma.actors.replicated.spec.job_environment import JobEnvironment
+from rayrdma.framework.api import hidden_variables
+from rayrdma.framework.api.replicated_class import ReplicatedClass
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.outcomes import has_digest
+from rayrdma.framework.directory.recovery import restore_all
+from rayrdma.framework.hosting import creation
+from rayrdma.framework.persistence import backups, ownership
+from rayrdma.framework.persistence.pool_replay import read_stored_state
+from rayrdma.framework.persistence.records import read_description
+from rayrdma.framework.spec.job_environment import JobEnvironment
+from rayrdma.framework.storage.paths import list_actor_paths
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.outcomes import has_digest
-from rayrdma.storage.paths import list_actor_paths
 from tests.simulated import restart_cluster
 
 pytestmark = pytest.mark.world

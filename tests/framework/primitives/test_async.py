@@ -15,7 +15,7 @@ import ray
 from ray.util.queue import Empty
 
 import rayrdma
-from rayrdma.actors.replicated.primitives import barriers, claims
+from rayrdma.framework.primitives import barriers, claims
 from rayrdma.testing import Deadlock, SimulatedCluster
 from tests.firewall import put_behind_firewall
 

@@ -14,9 +14,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import rayrdma
-from rayrdma.actors.replicated.api.decorator import Handle
-from rayrdma.actors.replicated.primitives.collections import Entries
-from rayrdma.actors.replicated.primitives.queue_state import Items
+from rayrdma.framework.api.decorator import Handle
+from rayrdma.framework.primitives.collections import Entries
+from rayrdma.framework.primitives.queue_state import Items
 
 pytestmark = pytest.mark.live
 

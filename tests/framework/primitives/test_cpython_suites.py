@@ -14,7 +14,7 @@ import rayrdma
 lock_tests = pytest.importorskip("test.lock_tests", reason="this Python has come without its own tests")
 mapping_tests = pytest.importorskip("test.mapping_tests", reason="this Python has come without its own tests")
 
-pytest_plugins = ["tests.actors.nearby"]
+pytest_plugins = ["tests.framework.nearby"]
 
 
 class TrueSemaphore(rayrdma.Semaphore):

@@ -14,9 +14,9 @@ from ray.util.queue import Empty, Full
 
 import rayrdma
 from rayrdma.model.errors import EnvironmentProblem, UsageError
-from tests.actors.fragile import UNREADABLE_IN, Fragile
+from tests.framework.fragile import UNREADABLE_IN, Fragile
 
-pytest_plugins = ["tests.actors.nearby"]
+pytest_plugins = ["tests.framework.nearby"]
 pytestmark = pytest.mark.usefixtures("near")
 
 

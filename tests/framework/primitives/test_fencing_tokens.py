@@ -12,19 +12,19 @@ from typing import Any
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.caller.refs.pooled_ref import PooledRef
-from rayrdma.actors.replicated.persistence.backups import back_up, restore
-from rayrdma.actors.replicated.primitives import base, lock_state, locks
-from rayrdma.actors.replicated.primitives.lock_state import Leases
-from rayrdma.actors.replicated.primitives.queue_state import Items
+from rayrdma.framework.caller.refs.pooled_ref import PooledRef
+from rayrdma.framework.core.consensus.interface import Moment
+from rayrdma.framework.core.serde.calls import pack, unpack
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.persistence.backups import back_up, restore
+from rayrdma.framework.primitives import base, lock_state, locks
+from rayrdma.framework.primitives.lock_state import Leases
+from rayrdma.framework.primitives.queue_state import Items
 from rayrdma.laboratory.mutants.diff import read_patches
 from rayrdma.laboratory.mutants.mutant import mutate
-from rayrdma.replication.consensus.interface import Moment
-from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.testing.world.world import World
 
-pytest_plugins = ["tests.actors.nearby"]
+pytest_plugins = ["tests.framework.nearby"]
 START_S = 1_800_000_000
 
 

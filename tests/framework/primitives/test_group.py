@@ -12,13 +12,13 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.replicated.primitives.group_registers import StoredGroup, log_backed_registers
-from rayrdma.actors.replicated.primitives.ranks import Ranks
+from rayrdma.framework.primitives.group_registers import StoredGroup, log_backed_registers
+from rayrdma.framework.primitives.ranks import Ranks
 from rayrdma.model.errors import EnvironmentProblem, NoSuchRegister, UsageError
 from rayrdma.protocols import FastAndRobust, PaxosTwoPhase, ProtectedMemoryPaxos
 from rayrdma.testing.world.ray_handles import SimulatedActorClass
 from rayrdma.testing.world.world import World
-from tests.actors.leftovers import wait_for
+from tests.leftovers import wait_for
 
 LAMP = rayrdma.Region("lamp", registers=2, of=str, permission=rayrdma.everyone(3), register_bytes=64)
 

@@ -11,7 +11,7 @@ import pytest
 
 import rayrdma
 from rayrdma import ACK, EnvironmentProblem, Permission, UsageError
-from rayrdma.actors.replicated.node.segments import Segments
+from rayrdma.framework.node.segments import Segments
 from rayrdma.protocols import ProtectedMemoryPaxos
 
 LAMP = rayrdma.Region("lamp", registers=2, of=str, permission=rayrdma.everyone(2), register_bytes=16)
@@ -46,7 +46,7 @@ def group(clean_world):
 
 def test_the_page_is_right(clean_world):
     """`tests/test_docs.py` runs it on Ray."""
-    page = (Path(__file__).parents[4] / "docs/laboratory/by-hand.md").read_text(encoding="utf-8")
+    page = (Path(__file__).parents[3] / "docs/laboratory/by-hand.md").read_text(encoding="utf-8")
     (example,) = re.findall(r"```pycon\n(.*?)```", page, re.DOTALL)
     doctest.DebugRunner().run(doctest.DocTestParser().get_doctest(example, {}, "by-hand", None, 0))
 

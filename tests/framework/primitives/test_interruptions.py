@@ -16,15 +16,15 @@ from typing import Any
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.common import background_failures
-from rayrdma.actors.replicated.primitives import claims
+from rayrdma.framework.common import background_failures
+from rayrdma.framework.primitives import claims
 from rayrdma.model.errors import UsageError
-from tests.actors.fragile import UNREADABLE_IN, Fragile
-from tests.actors.leftovers import PATIENCE
-from tests.actors.replicated.primitives.test_lease_renewer import wait_until
 from tests.firewall import put_behind_firewall
+from tests.framework.fragile import UNREADABLE_IN, Fragile
+from tests.framework.primitives.test_lease_renewer import wait_until
+from tests.leftovers import PATIENCE
 
-pytest_plugins = ["tests.actors.nearby"]
+pytest_plugins = ["tests.framework.nearby"]
 
 
 class TimeLimit(Exception):
@@ -39,7 +39,7 @@ def interrupted(call: Callable[[], Any], step: int, error: type[BaseException] =
     steps = count()
 
     def profile(frame: FrameType, event: str, _: Any) -> None:
-        ours = frame.f_globals["__name__"].startswith("rayrdma.actors.replicated")
+        ours = frame.f_globals["__name__"].startswith("rayrdma.framework")
         if ours and event in ("call", "c_return") and next(steps) == step:
             raise error
 
@@ -152,7 +152,7 @@ def test_a_signal_handler_may_release_a_permit_during_another_call(near: None, o
         steps = count()
 
         def profile(frame: FrameType, event: str, _: Any) -> None:
-            ours = frame.f_globals["__name__"].startswith("rayrdma.actors.replicated")
+            ours = frame.f_globals["__name__"].startswith("rayrdma.framework")
             if ours and event in ("call", "c_return") and next(steps) == step:
                 permits.release()
 

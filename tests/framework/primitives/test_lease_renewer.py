@@ -12,18 +12,18 @@ from typing import Any
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.common import background_failures, scheduler
-from rayrdma.actors.replicated.node.errors import ActorStopped
-from rayrdma.actors.replicated.primitives.barriers import PARTY_LEASE_S, Gate
-from rayrdma.actors.replicated.primitives.lease_renewer import RENEWAL_JOB, LeaseRenewer, Renewal
-from rayrdma.actors.replicated.primitives.lock_state import Leases
-from rayrdma.actors.replicated.primitives.queue_state import Items
+from rayrdma.framework.common import background_failures, scheduler
+from rayrdma.framework.core.consensus.interface import Moment
+from rayrdma.framework.core.serde.calls import pack, unpack
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.node.errors import ActorStopped
+from rayrdma.framework.primitives.barriers import PARTY_LEASE_S, Gate
+from rayrdma.framework.primitives.lease_renewer import RENEWAL_JOB, LeaseRenewer, Renewal
+from rayrdma.framework.primitives.lock_state import Leases
+from rayrdma.framework.primitives.queue_state import Items
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.consensus.interface import Moment
-from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
 
-pytest_plugins = ["tests.actors.nearby"]
+pytest_plugins = ["tests.framework.nearby"]
 SECOND_NS = 10**9
 
 

@@ -20,7 +20,7 @@ from ray.util.queue import Empty, Full
 import rayrdma
 from rayrdma.model.errors import UsageError
 from rayrdma.testing.world.world import World
-from tests.actors.leftovers import wait_for
+from tests.leftovers import wait_for
 from tests.simulated import in_client
 
 
@@ -61,9 +61,7 @@ def test_dict(on_ray: str) -> None:
 
 def test_one_that_an_earlier_release_has_made_has_the_methods_of_today(clean_world: World) -> None:
     with pytest.MonkeyPatch.context() as earlier:
-        earlier.setattr(
-            "rayrdma.actors.replicated.api.replicated_class.methods_of", lambda kind: {"get": False, "put": False}
-        )
+        earlier.setattr("rayrdma.framework.api.replicated_class.methods_of", lambda kind: {"get": False, "put": False})
         older = rayrdma.Queue(name="jobs", pool=None)
         assert "size" not in older._actor._info.spec.reads
         assert older.qsize() == 0

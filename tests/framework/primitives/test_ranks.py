@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rayrdma.actors.replicated.primitives.ranks import Ranks
+from rayrdma.framework.primitives.ranks import Ranks
 from rayrdma.model.permissions import Permission, exclusive_write_to_caller, exclusive_writer
 from rayrdma.model.regions import Region
 

@@ -12,10 +12,10 @@ from unittest.mock import patch
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rayrdma.actors.replicated.primitives import barriers, lock_state, queue_state
-from rayrdma.actors.replicated.primitives.barriers import PARTY_LEASE_S, Gate
-from rayrdma.actors.replicated.primitives.lock_state import Leases
-from rayrdma.actors.replicated.primitives.queue_state import Items
+from rayrdma.framework.primitives import barriers, lock_state, queue_state
+from rayrdma.framework.primitives.barriers import PARTY_LEASE_S, Gate
+from rayrdma.framework.primitives.lock_state import Leases
+from rayrdma.framework.primitives.queue_state import Items
 
 SECOND = 1.0
 

@@ -8,10 +8,10 @@ import numpy as np
 import pytest
 
 import rayrdma
-from rayrdma.replication.consensus import leader
-from rayrdma.replication.consensus.leader import Leader
-from rayrdma.replication.consensus.snapshots import Snapshots
-from rayrdma.replication.state_machine import actor_machine
+from rayrdma.framework.core.consensus import leader
+from rayrdma.framework.core.consensus.leader import Leader
+from rayrdma.framework.core.consensus.snapshots import Snapshots
+from rayrdma.framework.core.state_machine import actor_machine
 
 MB = 1_000_000
 on_any_nodes = pytest.mark.parametrize("nodes", [pytest.param(n, marks=pytest.mark.world(nodes=n)) for n in (1, 3)])

@@ -10,11 +10,11 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.replicated.persistence import backups
-from rayrdma.replication.blobs.blob import id_of
-from rayrdma.replication.consensus import leader
-from rayrdma.replication.executor.follower_trials import FollowerTrials
+from rayrdma.framework.core.consensus import leader
+from rayrdma.framework.core.executor.follower_trials import FollowerTrials
+from rayrdma.framework.persistence import backups
 from rayrdma.testing.replicas import Replicas
+from rayrdma.transports.blobs.blob import id_of
 from tests.simulated import restart_cluster
 
 MB = 1_000_000

@@ -6,9 +6,9 @@ from functools import partialmethod
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.common import cpu_wait
-from rayrdma.replication.pools.member_table import CALL_DEADLINE_S
-from rayrdma.replication.pools.members import Member
+from rayrdma.framework.common import cpu_wait
+from rayrdma.framework.core.pools.member_table import CALL_DEADLINE_S
+from rayrdma.framework.core.pools.members import Member
 
 STALL_S = 0.3
 CALLS = {

@@ -9,10 +9,10 @@ from itertools import groupby
 import pytest
 
 import rayrdma
-from rayrdma.replication.read_only import apparent_writes, read_checks
-from rayrdma.replication.read_only.apparent_writes import seems_to_write
-from rayrdma.replication.serde.calls import pack
-from tests.replication.pool_members import LedActor
+from rayrdma.framework.core.read_only import apparent_writes, read_checks
+from rayrdma.framework.core.read_only.apparent_writes import seems_to_write
+from rayrdma.framework.core.serde.calls import pack
+from tests.framework.core.pool_members import LedActor
 
 each_kind = pytest.mark.parametrize("options", [{}, {"pool": "pool"}], ids=["stand-alone", "pooled"])
 

@@ -15,24 +15,24 @@ import pytest
 from ray.exceptions import ActorDiedError, GetTimeoutError
 
 import rayrdma
-from rayrdma.actors.process.robust_mutex import RobustMutex
-from rayrdma.actors.replicated.caller.sessions.blocking import LogClient
-from rayrdma.actors.replicated.code.bundle import bundle_class
-from rayrdma.actors.replicated.common.background_failures import failures
-from rayrdma.actors.replicated.common.scheduler import Job
-from rayrdma.actors.replicated.hosting.ttl import TTL_RETRY_DELAY_S, check_ttl
-from rayrdma.actors.replicated.node.dialing import LocalDialer
-from rayrdma.actors.replicated.replica import clock as node_clock
-from rayrdma.actors.replicated.replica.clock import elapsed_ns, synchronize
-from rayrdma.actors.replicated.replica.runner import LocalReplica
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
-from rayrdma.actors.replicated.spec.limits import NO_LIMIT, shape_for
-from rayrdma.replication.consensus.entries import Command, Open
-from rayrdma.replication.consensus.log_clock import LogClock
-from rayrdma.replication.serde.calls import pack, unpack
-from tests.actors.leftovers import PATIENCE, wait_for
-from tests.actors.replicated.persistence.test_storing import log_of
-from tests.replication.consensus.test_clocks import DAY, SECOND, OneLease
+from rayrdma.framework.caller.sessions.blocking import LogClient
+from rayrdma.framework.code.bundle import bundle_class
+from rayrdma.framework.common.background_failures import failures
+from rayrdma.framework.common.scheduler import Job
+from rayrdma.framework.core.consensus.entries import Command, Open
+from rayrdma.framework.core.consensus.log_clock import LogClock
+from rayrdma.framework.core.serde.calls import pack, unpack
+from rayrdma.framework.hosting.ttl import TTL_RETRY_DELAY_S, check_ttl
+from rayrdma.framework.node.dialing import LocalDialer
+from rayrdma.framework.replica import clock as node_clock
+from rayrdma.framework.replica.clock import elapsed_ns, synchronize
+from rayrdma.framework.replica.runner import LocalReplica
+from rayrdma.framework.spec.actor_spec import ActorSpec
+from rayrdma.framework.spec.limits import NO_LIMIT, shape_for
+from rayrdma.system.process.robust_mutex import RobustMutex
+from tests.framework.core.consensus.test_clocks import DAY, SECOND, OneLease
+from tests.framework.persistence.test_storing import log_of
+from tests.leftovers import PATIENCE, wait_for
 
 
 @pytest.fixture

@@ -6,15 +6,15 @@ from contextlib import nullcontext
 import pytest
 
 import rayrdma
+from rayrdma.framework.core.consensus.interface import StateTooLarge
+from rayrdma.framework.core.executor import deferred_digest
+from rayrdma.framework.core.executor.deferred_digest import DeferredDigest
+from rayrdma.framework.core.executor.executor import Executor
+from rayrdma.framework.core.executor.follower_trials import FollowerTrials
+from rayrdma.framework.core.executor.savepoint import Savepoint
+from rayrdma.framework.core.read_only.read_checks import ReadChecks
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.interface import StateTooLarge
-from rayrdma.replication.executor import deferred_digest
-from rayrdma.replication.executor.deferred_digest import DeferredDigest
-from rayrdma.replication.executor.executor import Executor
-from rayrdma.replication.executor.follower_trials import FollowerTrials
-from rayrdma.replication.executor.savepoint import Savepoint
-from rayrdma.replication.read_only.read_checks import ReadChecks
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.testing import SimulatedCluster
 from tests.simulation.actors import SOURCES
 

@@ -5,8 +5,8 @@ import time
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.api import upgrade
-from rayrdma.actors.replicated.replica import incarnation
+from rayrdma.framework.api import upgrade
+from rayrdma.framework.replica import incarnation
 
 
 class Notes:

@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from rayrdma.actors.replicated.replica import checkpoints, journaler
+from rayrdma.framework.replica import checkpoints, journaler
 from tests.tally import Tally
 
 

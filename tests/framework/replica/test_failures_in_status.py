@@ -15,15 +15,15 @@ from unittest.mock import Mock
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.caller.refs.ray_actors import gateways_of
-from rayrdma.actors.replicated.common import background_failures
-from rayrdma.actors.replicated.common.scheduler import NEVER
-from rayrdma.actors.replicated.replica import watchdog as notes
-from rayrdma.actors.replicated.services import pool_controller
-from rayrdma.actors.replicated.spec.status import Failure
 from rayrdma.cli import main
-from tests.actors.leftovers import wait_for
-from tests.actors.shop import Shop
+from rayrdma.framework.caller.refs.ray_actors import gateways_of
+from rayrdma.framework.common import background_failures
+from rayrdma.framework.common.scheduler import NEVER
+from rayrdma.framework.replica import watchdog as notes
+from rayrdma.framework.services import pool_controller
+from rayrdma.framework.spec.status import Failure
+from tests.framework.shop import Shop
+from tests.leftovers import wait_for
 
 
 def run_everywhere(world: Any, pool: Any, function: Any, *args: object) -> None:
@@ -69,8 +69,8 @@ def test_a_failing_tcp_server_shows_until_it_recovers(
 ) -> None:
     _, folder = private
     monkeypatch.setenv("RAY_TMPDIR", str(folder))
-    command = [sys.executable, "-m", "tests.actors.failing_servers", str(tmp_path)]
-    done = subprocess.run(command, capture_output=True, text=True, cwd=Path(__file__).parents[4], timeout=300)
+    command = [sys.executable, "-m", "tests.framework.failing_servers", str(tmp_path)]
+    done = subprocess.run(command, capture_output=True, text=True, cwd=Path(__file__).parents[3], timeout=300)
     shutil.rmtree(folder / "ray")
     assert done.returncode == 0, done.stdout + done.stderr
 

@@ -5,8 +5,8 @@ import time
 import pytest
 
 import rayrdma
-from rayrdma.replication.consensus.interface import StateTooLarge
-from rayrdma.replication.executor.executor import Executor
+from rayrdma.framework.core.consensus.interface import StateTooLarge
+from rayrdma.framework.core.executor.executor import Executor
 
 
 class Row:

@@ -11,14 +11,14 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.replicated.node import markers
-from rayrdma.actors.replicated.replica import blocked_leader
-from rayrdma.actors.replicated.replica import clock as simulated
-from rayrdma.actors.replicated.replica.supervisor import DELAYS_JOB
-from rayrdma.actors.replicated.spec import limits
-from rayrdma.replication.consensus.interface import StateTooLarge
-from rayrdma.replication.executor import check_policy
-from rayrdma.replication.executor.coroutines import CoroutineExecutor
+from rayrdma.framework.core.consensus.interface import StateTooLarge
+from rayrdma.framework.core.executor import check_policy
+from rayrdma.framework.core.executor.coroutines import CoroutineExecutor
+from rayrdma.framework.node import markers
+from rayrdma.framework.replica import blocked_leader
+from rayrdma.framework.replica import clock as simulated
+from rayrdma.framework.replica.supervisor import DELAYS_JOB
+from rayrdma.framework.spec import limits
 from tests.simulated import in_client
 
 pytestmark = [pytest.mark.world(nodes=3), pytest.mark.usefixtures("world")]

@@ -6,17 +6,17 @@ from collections.abc import Mapping
 
 import pytest
 
-from rayrdma.actors.replicated.replica import idle_heartbeats
-from rayrdma.actors.replicated.replica.failure_detector import (
+from rayrdma.framework.replica import idle_heartbeats
+from rayrdma.framework.replica.failure_detector import (
     MULTI_NODE_HEARTBEAT_INTERVAL_S,
     MULTI_NODE_MAX_MISSED_HEARTBEATS,
 )
-from rayrdma.actors.replicated.replica.idle_heartbeats import (
+from rayrdma.framework.replica.idle_heartbeats import (
     IDLE_HEARTBEAT_INTERVAL_S,
     WAKE_UP_TIMEOUT_S,
     IdleAwareOmega,
 )
-from tests.actors.leftovers import wait_for
+from tests.leftovers import wait_for
 
 QUICK, SLOW = 2, 3
 """Counts of a process that is alert, and of one that is calm."""

@@ -9,8 +9,8 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.replication.serde.calls import MethodError
-from rayrdma.replication.state_machine.interruption import find_interruption
+from rayrdma.framework.core.serde.calls import MethodError
+from rayrdma.framework.core.state_machine.interruption import find_interruption
 from tests.simulated import restart_cluster
 
 

@@ -4,7 +4,7 @@ import pytest
 
 import rayrdma
 from rayrdma.testing import SimulatedCluster
-from tests.actors.replicated.replica.test_slow_digests import Rows
+from tests.framework.replica.test_slow_digests import Rows
 
 
 def create(cluster):

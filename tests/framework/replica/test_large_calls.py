@@ -7,12 +7,12 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.replicated.caller.remote.ray_hooks import SWITCH
-from rayrdma.replication.blobs.blob import blob_in_heap
-from rayrdma.replication.consensus.carrier import ARGUMENTS, Carrier
-from rayrdma.replication.consensus.interface import StateTooLarge
-from rayrdma.replication.serde.calls import pack
-from tests.actors.replicated.directory.test_name_races import wait_for
+from rayrdma.framework.caller.remote.ray_hooks import SWITCH
+from rayrdma.framework.core.consensus.carrier import ARGUMENTS, Carrier
+from rayrdma.framework.core.consensus.interface import StateTooLarge
+from rayrdma.framework.core.serde.calls import pack
+from rayrdma.transports.blobs.blob import blob_in_heap
+from tests.framework.directory.test_name_races import wait_for
 from tests.simulated import in_client
 
 LARGE = 1_500_000

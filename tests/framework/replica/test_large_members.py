@@ -8,10 +8,10 @@ from functools import partial
 import pytest
 
 import rayrdma
-from rayrdma.replication.consensus.snapshots import Snapshots
-from rayrdma.replication.executor.auditor import Auditor
-from rayrdma.replication.pools import members
-from tests.actors.replicated.replica.test_large_states import break_forks
+from rayrdma.framework.core.consensus.snapshots import Snapshots
+from rayrdma.framework.core.executor.auditor import Auditor
+from rayrdma.framework.core.pools import members
+from tests.framework.replica.test_large_states import break_forks
 from tests.simulated import restart_cluster
 
 BALLAST_BYTES, ARGUMENT = 3 << 19, bytes(10_000)

@@ -8,18 +8,18 @@ from itertools import product
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.replica import protocol
-from rayrdma.actors.replicated.spec import limits
-from rayrdma.replication.consensus.entries import LogShape
-from rayrdma.replication.consensus.interface import StateTooLarge
-from rayrdma.replication.consensus.snapshots import Snapshots
-from rayrdma.replication.consensus.state import ReplicaState
-from rayrdma.replication.executor.auditor import COMMANDS_PER_LARGE_AUDIT
-from rayrdma.replication.executor.follower import Follower
-from rayrdma.replication.executor.stand_alone import StandAloneExecutor
+from rayrdma.framework.core.consensus.entries import LogShape
+from rayrdma.framework.core.consensus.interface import StateTooLarge
+from rayrdma.framework.core.consensus.snapshots import Snapshots
+from rayrdma.framework.core.consensus.state import ReplicaState
+from rayrdma.framework.core.executor.auditor import COMMANDS_PER_LARGE_AUDIT
+from rayrdma.framework.core.executor.follower import Follower
+from rayrdma.framework.core.executor.stand_alone import StandAloneExecutor
+from rayrdma.framework.replica import protocol
+from rayrdma.framework.spec import limits
 from rayrdma.testing import SimulatedCluster
 from rayrdma.testing.world import host
-from tests.replication.state_machine.test_large_atomic import Ledger
+from tests.framework.core.state_machine.test_large_atomic import Ledger
 from tests.simulation.actors import SOURCES
 
 pytestmark = pytest.mark.world
@@ -182,7 +182,7 @@ def test_a_small_state_that_is_slow_to_copy_is_never_copied_in_the_foreground(mo
 @pytest.mark.slow
 def test_a_bulk_load_does_not_wait_for_a_draft_that_it_outruns(monkeypatch):
     monkeypatch.setattr(host, "FORKED_CALL_NS", 400_000_000)
-    monkeypatch.setattr("rayrdma.replication.consensus.snapshots.SLOW_COPY_BYTES", BALLAST_BYTES)
+    monkeypatch.setattr("rayrdma.framework.core.consensus.snapshots.SLOW_COPY_BYTES", BALLAST_BYTES)
     with SimulatedCluster(storage=False) as cluster:
         scene = Scene(cluster, monkeypatch, replicas=1)
         assert scene.add(2 * CALLS_PER_DRAFT, ARGUMENT * 3) < 0.03
@@ -445,7 +445,7 @@ def test_long_entries_reach_the_followers_while_the_interpreter_exits(monkeypatc
 
 @pytest.mark.slow
 def test_a_hung_child_does_not_block_the_ring_for_long(monkeypatch):
-    monkeypatch.setattr("rayrdma.replication.consensus.state.DRAFT_SPARE_BYTES", 1 << 18)
+    monkeypatch.setattr("rayrdma.framework.core.consensus.state.DRAFT_SPARE_BYTES", 1 << 18)
     with SimulatedCluster(storage=False) as cluster:
         scene = Scene(cluster, monkeypatch, replicas=1)
         monkeypatch.setattr(host, "FORKED_CALL_NS", 10**12)

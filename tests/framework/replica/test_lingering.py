@@ -4,8 +4,8 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from rayrdma.actors.replicated.replica.supervisor import ReplicaSupervisor
-from rayrdma.steady_clock import monotonic
+from rayrdma.framework.replica.supervisor import ReplicaSupervisor
+from rayrdma.system.steady_clock import monotonic
 
 
 @pytest.mark.parametrize(("running", "idle_s"), [(True, 0.0), (False, 1.0)], ids=["timer", "failed"])

@@ -7,7 +7,7 @@ import time
 import pytest
 
 import rayrdma
-from rayrdma.replication.coroutines import validation
+from rayrdma.framework.core.coroutines import validation
 from rayrdma.testing.world import host
 
 pytestmark = pytest.mark.world

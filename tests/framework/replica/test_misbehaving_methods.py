@@ -10,16 +10,16 @@ from functools import partial
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.caller.sessions.blocking import result
-from rayrdma.actors.replicated.caller.sessions.session_pool import SessionPool
-from rayrdma.actors.replicated.node.dialing import LocalDialer
-from rayrdma.actors.replicated.persistence.ownership import begin_epoch
-from rayrdma.actors.replicated.replica.runner import LocalReplica
-from rayrdma.replication.serde.calls import NO_ARGUMENTS, pack
-from rayrdma.storage.paths import actor_path_of
-from tests.actors import hard_shop
-from tests.actors.leftovers import wait_for
-from tests.actors.replicated.persistence.test_storing import begin, log_of, spec_of
+from rayrdma.framework.caller.sessions.blocking import result
+from rayrdma.framework.caller.sessions.session_pool import SessionPool
+from rayrdma.framework.core.serde.calls import NO_ARGUMENTS, pack
+from rayrdma.framework.node.dialing import LocalDialer
+from rayrdma.framework.persistence.ownership import begin_epoch
+from rayrdma.framework.replica.runner import LocalReplica
+from rayrdma.framework.storage.paths import actor_path_of
+from tests.framework import hard_shop
+from tests.framework.persistence.test_storing import begin, log_of, spec_of
+from tests.leftovers import wait_for
 
 
 def restored(place):

@@ -3,9 +3,9 @@
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.replica import incarnation
-from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.pools.pool_machine import START_MOVE
+from rayrdma.framework.core.pools.member_table import NotHere
+from rayrdma.framework.core.pools.pool_machine import START_MOVE
+from rayrdma.framework.replica import incarnation
 from rayrdma.testing import SimulatedCluster
 
 pytestmark = pytest.mark.world

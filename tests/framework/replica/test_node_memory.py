@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.spec import limits
-from rayrdma.replication.consensus import state
-from rayrdma.replication.consensus.interface import StateTooLarge
+from rayrdma.framework.core.consensus import state
+from rayrdma.framework.core.consensus.interface import StateTooLarge
+from rayrdma.framework.spec import limits
 from rayrdma.transports import blob_files
 from tests.needs import require_user_namespaces
 
@@ -105,7 +105,7 @@ def test_the_arguments_of_refused_calls_are_deleted(world):
 def test_a_full_actor_leaves_rays_object_store_intact_and_can_be_emptied(private, megabytes, value_bytes, count):
     require_user_namespaces()
     mount = f"mount -t tmpfs -o size={megabytes}m tmpfs /dev/shm"
-    script = f'{mount} && exec "$0" -m tests.actors.small_shared_memory {value_bytes} {count}'
+    script = f'{mount} && exec "$0" -m tests.framework.small_shared_memory {value_bytes} {count}'
     command = ["unshare", "--map-root-user", "--mount", "sh", "-c", script, sys.executable]
-    done = subprocess.run(command, capture_output=True, text=True, cwd=Path(__file__).parents[4], timeout=180)
+    done = subprocess.run(command, capture_output=True, text=True, cwd=Path(__file__).parents[3], timeout=180)
     assert done.returncode == 0, done.stdout + done.stderr

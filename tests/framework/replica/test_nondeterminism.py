@@ -16,8 +16,8 @@ import ray
 
 import rayrdma
 from rayrdma import StateDiverged, UsageError
-from rayrdma.replication.consensus.leader import MAX_RING_BLOB_BYTES
-from rayrdma.replication.state_machine.methods import by_state_methods
+from rayrdma.framework.core.consensus.leader import MAX_RING_BLOB_BYTES
+from rayrdma.framework.core.state_machine.methods import by_state_methods
 from rayrdma.testing import SimulatedCluster
 
 PROCESS = vars(time)["perf_counter_ns"]()

@@ -6,8 +6,8 @@ import numpy as np
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.hosting import health, status_collection
-from rayrdma.replication.consensus import leader, state, succession
+from rayrdma.framework.core.consensus import leader, state, succession
+from rayrdma.framework.hosting import health, status_collection
 from rayrdma.testing import SimulatedCluster
 from rayrdma.testing.world import host
 

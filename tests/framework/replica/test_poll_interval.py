@@ -2,7 +2,7 @@
 
 import pytest
 
-from rayrdma.actors.replicated.replica.poll_interval import next_poll_interval
+from rayrdma.framework.replica.poll_interval import next_poll_interval
 
 
 @pytest.mark.parametrize(

@@ -13,11 +13,11 @@ import numpy as np
 import pytest
 
 import rayrdma
-from rayrdma.replication.read_only.writing_lines import find_writing_lines
-from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.read_only.writing_lines import find_writing_lines
+from rayrdma.framework.core.serde.calls import pack, unpack
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
 from rayrdma.testing import SimulatedCluster
-from tests.replication.pool_members import LedActor
+from tests.framework.core.pool_members import LedActor
 
 
 @dataclass

@@ -7,7 +7,7 @@ import ray
 
 import rayrdma
 from rayrdma.testing import SimulatedCluster
-from tests.actors.replicated.outside.callees import create, double
+from tests.framework.outside.callees import create, double
 
 
 class Unloadable:

@@ -18,23 +18,23 @@ from unittest.mock import Mock
 
 import pytest
 
-from rayrdma.actors.replicated.caller.sessions.blocking import result
-from rayrdma.actors.replicated.caller.sessions.session_pool import SessionPool
-from rayrdma.actors.replicated.common import background_failures
-from rayrdma.actors.replicated.node.dialing import LocalDialer
-from rayrdma.actors.replicated.node.heartbeats import Priority
-from rayrdma.actors.replicated.node.membership import Membership
-from rayrdma.actors.replicated.node.segments import Segments
-from rayrdma.actors.replicated.persistence.ownership import begin_epoch
-from rayrdma.actors.replicated.replica import incarnation, supervisor
-from rayrdma.actors.replicated.replica.runner import LocalReplica
-from rayrdma.actors.replicated.replica.supervisor import RESTART_JOB, RUN_JOB
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
-from rayrdma.actors.replicated.spec.status import NOT_PARTICIPATING
-from rayrdma.replication.serde.calls import NO_ARGUMENTS, pack
-from tests.actors.interrupted_shop import InterruptedShop, pending
-from tests.actors.leftovers import wait_for
-from tests.actors.replicated.persistence.test_storing import begin, log_of, spec_of
+from rayrdma.framework.caller.sessions.blocking import result
+from rayrdma.framework.caller.sessions.session_pool import SessionPool
+from rayrdma.framework.common import background_failures
+from rayrdma.framework.core.serde.calls import NO_ARGUMENTS, pack
+from rayrdma.framework.node.dialing import LocalDialer
+from rayrdma.framework.node.heartbeats import Priority
+from rayrdma.framework.node.membership import Membership
+from rayrdma.framework.node.segments import Segments
+from rayrdma.framework.persistence.ownership import begin_epoch
+from rayrdma.framework.replica import incarnation, supervisor
+from rayrdma.framework.replica.runner import LocalReplica
+from rayrdma.framework.replica.supervisor import RESTART_JOB, RUN_JOB
+from rayrdma.framework.spec.actor_spec import ActorSpec
+from rayrdma.framework.spec.status import NOT_PARTICIPATING
+from tests.framework.interrupted_shop import InterruptedShop, pending
+from tests.framework.persistence.test_storing import begin, log_of, spec_of
+from tests.leftovers import wait_for
 from tests.needs import require_user_namespaces
 
 TIMEOUT_S = 30.0
@@ -216,14 +216,14 @@ from functools import partial
 from pathlib import Path
 from unittest.mock import Mock
 
-from rayrdma.actors.replicated.node.dialing import LocalDialer
-from rayrdma.actors.replicated.replica.runner import LocalReplica
-from rayrdma.replication.consensus.entries import Open
-from rayrdma.actors.replicated.caller.sessions.blocking import LogClient
-from rayrdma.actors.replicated.replica.watchdog import SharedMarkers
-from rayrdma.actors.replicated.node.heartbeats import Priority
-from tests.actors.leftovers import wait_for
-from tests.actors.replicated.persistence.test_storing import log_of, spec_of
+from rayrdma.framework.node.dialing import LocalDialer
+from rayrdma.framework.replica.runner import LocalReplica
+from rayrdma.framework.core.consensus.entries import Open
+from rayrdma.framework.caller.sessions.blocking import LogClient
+from rayrdma.framework.replica.watchdog import SharedMarkers
+from rayrdma.framework.node.heartbeats import Priority
+from tests.leftovers import wait_for
+from tests.framework.persistence.test_storing import log_of, spec_of
 
 spec = spec_of(Path("/unused"))
 spec = replace(spec, storage=None, present=spec.code)
@@ -253,6 +253,6 @@ def test_a_replica_restarts_once_a_full_dev_shm_has_space_again() -> None:
     require_user_namespaces()
     small = 'mount -t tmpfs -o size=64m tmpfs /dev/shm && exec "$0" -c "$1"'
     command = ["unshare", "--map-root-user", "--mount", "sh", "-c", small, sys.executable, FULL_SHARED_MEMORY]
-    done = subprocess.run(command, capture_output=True, text=True, cwd=Path(__file__).parents[4], timeout=120)
+    done = subprocess.run(command, capture_output=True, text=True, cwd=Path(__file__).parents[3], timeout=120)
     assert done.stdout == "No space left on device\nTrue\n", done.stderr
     assert done.stderr.count("replica start failed: /dev/shm is full on ") == 1

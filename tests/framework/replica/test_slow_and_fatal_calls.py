@@ -7,10 +7,10 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.process.omega import HANG_TIMEOUT_S, LiveOmega
-from rayrdma.replication.consensus.serving import Server
-from rayrdma.replication.executor.stand_alone import StandAloneExecutor
-from rayrdma.replication.serde.values import load
+from rayrdma.framework.core.consensus.serving import Server
+from rayrdma.framework.core.executor.stand_alone import StandAloneExecutor
+from rayrdma.framework.core.serde.values import load
+from rayrdma.system.process.omega import HANG_TIMEOUT_S, LiveOmega
 from tests.simulated import in_client
 
 LAYOUTS = pytest.mark.parametrize("machines", [1, 3], ids=["one node", "three nodes"])

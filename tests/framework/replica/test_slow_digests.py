@@ -6,10 +6,10 @@ import time
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.services import member_move
-from rayrdma.replication.executor import stand_alone
+from rayrdma.framework.core.executor import stand_alone
+from rayrdma.framework.services import member_move
 from rayrdma.testing.world import host
-from tests.actors.replicated.directory import test_name_races
+from tests.framework.directory import test_name_races
 from tests.simulation.actors import SOURCES
 
 pytestmark = pytest.mark.world(modules=[test_name_races])

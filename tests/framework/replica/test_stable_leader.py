@@ -6,12 +6,12 @@ import pytest
 import ray
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from rayrdma.actors.ray_support import nodes as ray_nodes
-from rayrdma.actors.replicated.node.dialing import LocalDialer
-from rayrdma.actors.replicated.replica.election import HANDOVER_S, StableOmega
-from rayrdma.replication.consensus.state import ReplicaState
+from rayrdma.framework.core.consensus.state import ReplicaState
+from rayrdma.framework.node.dialing import LocalDialer
+from rayrdma.framework.replica.election import HANDOVER_S, StableOmega
+from rayrdma.system.ray_support import nodes as ray_nodes
 from rayrdma.testing import SimulatedCluster
-from tests.actors.replicated.outside.callees import Async, Office, Plain, create, double
+from tests.framework.outside.callees import Async, Office, Plain, create, double
 from tests.simulation.test_execution_rules import leader_of
 
 everywhere = pytest.mark.parametrize(("nodes", "pool"), [(1, None), (3, None), (1, "pool"), (3, "pool")])

@@ -6,7 +6,7 @@ import pytest
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 import rayrdma
-from rayrdma.actors.ray_support.nodes import this_node_id
+from rayrdma.system.ray_support.nodes import this_node_id
 
 
 @rayrdma.replicated

@@ -6,8 +6,8 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.replicated.replica import journaler
-from rayrdma.storage.folder import Folder
+from rayrdma.framework.replica import journaler
+from rayrdma.framework.storage.folder import Folder
 from tests.simulated import in_client
 from tests.tally import Tally as DecoratedTally
 

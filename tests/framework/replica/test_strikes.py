@@ -4,9 +4,9 @@ import errno
 
 import pytest
 
-from rayrdma.actors.replicated.node import markers
-from rayrdma.actors.replicated.node.markers import STRIKE_LIFETIME_S
-from rayrdma.actors.replicated.replica import watchdog
+from rayrdma.framework.node import markers
+from rayrdma.framework.node.markers import STRIKE_LIFETIME_S
+from rayrdma.framework.replica import watchdog
 from tests.testing.test_host import create_directory
 
 pytestmark = pytest.mark.world

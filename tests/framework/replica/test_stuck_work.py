@@ -7,11 +7,11 @@ import pytest
 from ray.exceptions import GetTimeoutError
 
 import rayrdma
-from rayrdma.actors.replicated.hosting import metrics
-from rayrdma.actors.replicated.replica.status_stuck import STUCK_AFTER_S, STUCK_JOB
-from rayrdma.replication.coroutines.planner import Planner
-from rayrdma.replication.inspection.calls import BLOCKS_THE_ACTOR
-from tests.actors.leftovers import wait_for
+from rayrdma.framework.core.coroutines.planner import Planner
+from rayrdma.framework.core.inspection.calls import BLOCKS_THE_ACTOR
+from rayrdma.framework.hosting import metrics
+from rayrdma.framework.replica.status_stuck import STUCK_AFTER_S, STUCK_JOB
+from tests.leftovers import wait_for
 
 pytestmark = pytest.mark.world
 

@@ -5,10 +5,10 @@ import time
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.replica import outbox_view
-from rayrdma.actors.replicated.services.delivery_batch import MAX_BATCH_ROUTES
-from rayrdma.actors.replicated.services.outbox_dispatcher import MAX_DELIVERY_THREADS
-from tests.actors.leftovers import wait_for
+from rayrdma.framework.replica import outbox_view
+from rayrdma.framework.services.delivery_batch import MAX_BATCH_ROUTES
+from rayrdma.framework.services.outbox_dispatcher import MAX_DELIVERY_THREADS
+from tests.leftovers import wait_for
 
 SETUP_S = 20.0
 

@@ -6,11 +6,11 @@ import os
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.node.markers import Strike, add_strike
+from rayrdma.framework.core.consensus.state import ReplicaState
+from rayrdma.framework.core.pools.member_calls import MemberCalls
+from rayrdma.framework.core.pools.member_table import CALL_DEADLINE_S, MemberTable
+from rayrdma.framework.node.markers import Strike, add_strike
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.state import ReplicaState
-from rayrdma.replication.pools.member_calls import MemberCalls
-from rayrdma.replication.pools.member_table import CALL_DEADLINE_S, MemberTable
 from tests.tally import Tally
 
 Pooled = Tally.options(pool="pool")

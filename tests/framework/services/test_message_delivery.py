@@ -10,12 +10,12 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.replicated.caller.refs.ray_actors import gateways_of
-from rayrdma.actors.replicated.services.destinations import PROBE_VALID_S
 from rayrdma.cli import main
-from tests.actors.leftovers import wait_for
-from tests.actors.message_kills import MessageKills
-from tests.actors.relay import Relay
+from rayrdma.framework.caller.refs.ray_actors import gateways_of
+from rayrdma.framework.services.destinations import PROBE_VALID_S
+from tests.framework.relay import Relay
+from tests.kills.message_kills import MessageKills
+from tests.leftovers import wait_for
 from tests.simulated import restart_cluster
 
 Single = rayrdma.replicated(replicas=1)(Relay)

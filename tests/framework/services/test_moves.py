@@ -12,16 +12,16 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.replicated.caller.refs.pooled_ref import MoveFailed, PoolRef
-from rayrdma.actors.replicated.caller.remote.ray_hooks import SWITCH
-from rayrdma.actors.replicated.hosting import manager_actor
-from rayrdma.actors.replicated.services import member_move, pool_controller
+from rayrdma.framework.caller.refs.pooled_ref import MoveFailed, PoolRef
+from rayrdma.framework.caller.remote.ray_hooks import SWITCH
+from rayrdma.framework.core.consensus.state import ReplicaState
+from rayrdma.framework.core.executor import member_checks, pooled
+from rayrdma.framework.core.pools import member_table
+from rayrdma.framework.core.pools.pool_machine import EXPORT_MEMBER, FINISH_MOVE, Pool
+from rayrdma.framework.hosting import manager_actor
+from rayrdma.framework.services import member_move, pool_controller
 from rayrdma.laboratory.mutants.diff import read_patches
-from rayrdma.replication.consensus.state import ReplicaState
-from rayrdma.replication.executor import member_checks, pooled
-from rayrdma.replication.pools import member_table
-from rayrdma.replication.pools.pool_machine import EXPORT_MEMBER, FINISH_MOVE, Pool
-from tests.actors.replicated.directory.test_name_races import before, wait_for
+from tests.framework.directory.test_name_races import before, wait_for
 from tests.mutation import rejecting_missing_names
 from tests.simulated import in_client, restart_cluster
 from tests.simulation.actors import SOURCES

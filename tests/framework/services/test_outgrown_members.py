@@ -6,14 +6,14 @@ import time
 import pytest
 
 import rayrdma
-from rayrdma.actors.ray_support.nodes import actor_names
-from rayrdma.actors.replicated.caller.refs.pooled_ref import MoveFailed
-from rayrdma.actors.replicated.hosting import manager_actor
-from rayrdma.actors.replicated.services import member_move, pool_controller
+from rayrdma.framework.caller.refs.pooled_ref import MoveFailed
+from rayrdma.framework.core.executor import member_checks, pooled
+from rayrdma.framework.core.pools import member_table
+from rayrdma.framework.hosting import manager_actor
+from rayrdma.framework.services import member_move, pool_controller
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.executor import member_checks, pooled
-from rayrdma.replication.pools import member_table
-from tests.actors.replicated.directory.test_name_races import before, wait_for
+from rayrdma.system.ray_support.nodes import actor_names
+from tests.framework.directory.test_name_races import before, wait_for
 
 LIMIT = 20_000
 

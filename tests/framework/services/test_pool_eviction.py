@@ -14,12 +14,12 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.replicated.caller.refs.actor_ref import find_running_actor
-from rayrdma.actors.replicated.replica.watchdog import PoolWatchdog, SharedMarkers
 from rayrdma.cli import main
-from rayrdma.replication.pools.member_table import MAX_MEMBER_BYTES
-from tests.actors.bank import Account
-from tests.actors.leftovers import wait_for
+from rayrdma.framework.caller.refs.actor_ref import find_running_actor
+from rayrdma.framework.core.pools.member_table import MAX_MEMBER_BYTES
+from rayrdma.framework.replica.watchdog import PoolWatchdog, SharedMarkers
+from tests.framework.bank import Account
+from tests.leftovers import wait_for
 from tests.simulated import restart_cluster
 
 live = pytest.mark.live
@@ -136,7 +136,7 @@ def test_only_two_deaths_in_one_call_make_a_suspect(tmp_path):
 def test_a_process_that_takes_note_after_note_is_not_killed(tmp_path):
     """Half of a note once looked like one whose time was over."""
     program = (
-        "import pathlib, sys; from rayrdma.actors.replicated.replica.watchdog import SharedMarkers\n"
+        "import pathlib, sys; from rayrdma.framework.replica.watchdog import SharedMarkers\n"
         "notes = SharedMarkers(pathlib.Path(sys.argv[1]))\n"
         "for _ in range(500_000): notes.start_call('0' * 16, 'add', 1e9); notes.end_call()"
     )

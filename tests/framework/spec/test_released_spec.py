@@ -3,10 +3,10 @@
 import pickle
 from dataclasses import replace
 
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
-from rayrdma.actors.replicated.spec.limits import NO_LIMIT, shape_for
-from rayrdma.replication.serde.digest import digest
+from rayrdma.framework.caller.refs.actor_ref import ActorRef
+from rayrdma.framework.core.serde.digest import digest
+from rayrdma.framework.spec.actor_spec import ActorSpec
+from rayrdma.framework.spec.limits import NO_LIMIT, shape_for
 
 
 def test_the_removed_fields_do_not_affect_the_digest_of_a_handle() -> None:

@@ -1,7 +1,7 @@
 import pytest
 
 from rayrdma.testing import SimulatedCluster
-from tests.actors.replicated.steps import samples
+from tests.framework.steps import samples
 
 
 @pytest.fixture

@@ -7,12 +7,12 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.replicated.replica import step_workers
-from rayrdma.actors.replicated.replica.abandoned_steps import AbandonedSteps
-from rayrdma.actors.replicated.steps import worker
-from tests.actors.replicated.outside.callees import Async, create, double
-from tests.actors.replicated.steps.samples import do, note, note_later
-from tests.actors.replicated.steps.test_awaited import FAILURES, workers
+from rayrdma.framework.replica import step_workers
+from rayrdma.framework.replica.abandoned_steps import AbandonedSteps
+from rayrdma.framework.steps import worker
+from tests.framework.outside.callees import Async, create, double
+from tests.framework.steps.samples import do, note, note_later
+from tests.framework.steps.test_awaited import FAILURES, workers
 
 pytestmark = pytest.mark.world
 

@@ -10,10 +10,10 @@ import ray
 from ray.exceptions import ActorDiedError
 
 from rayrdma import EnvironmentProblem, UsageError
-from rayrdma.actors.replicated.steps import worker
-from tests.actors.replicated.outside.callees import Async, create, double
-from tests.actors.replicated.outside.test_versions import release  # noqa: F401
-from tests.actors.replicated.steps.samples import count, do, do_async, note, note_later
+from rayrdma.framework.steps import worker
+from tests.framework.outside.callees import Async, create, double
+from tests.framework.outside.test_versions import release  # noqa: F401
+from tests.framework.steps.samples import count, do, do_async, note, note_later
 
 pytestmark = pytest.mark.world
 

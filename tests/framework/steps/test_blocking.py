@@ -13,16 +13,16 @@ import ray
 
 import rayrdma
 from rayrdma import UsageError
-from rayrdma.replication.blobs.bundle import Bundle
-from rayrdma.replication.consensus.entries import StepInput
-from rayrdma.replication.consensus.interface import Moment
-from rayrdma.replication.coroutines import machine_commands
-from rayrdma.replication.coroutines.tail import MAX_TAIL_BYTES, Tail
-from rayrdma.replication.executor.executor import Executor
-from rayrdma.replication.state_machine import step_inputs
-from rayrdma.replication.state_machine.context import current_context
-from tests.actors.replicated.outside.callees import Async, Plain, create, double
-from tests.actors.replicated.steps.samples import do, note
+from rayrdma.framework.core.consensus.entries import StepInput
+from rayrdma.framework.core.consensus.interface import Moment
+from rayrdma.framework.core.coroutines import machine_commands
+from rayrdma.framework.core.coroutines.tail import MAX_TAIL_BYTES, Tail
+from rayrdma.framework.core.executor.executor import Executor
+from rayrdma.framework.core.state_machine import step_inputs
+from rayrdma.framework.core.state_machine.context import current_context
+from rayrdma.transports.blobs.bundle import Bundle
+from tests.framework.outside.callees import Async, Plain, create, double
+from tests.framework.steps.samples import do, note
 
 pytestmark = pytest.mark.world
 

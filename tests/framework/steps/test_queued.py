@@ -3,9 +3,9 @@
 import ray
 
 import rayrdma
-from rayrdma.actors.replicated.replica.step_workers import StepWorkers
-from rayrdma.replication.serde.values import dump
-from tests.actors.replicated.outside.callees import Plain, create
+from rayrdma.framework.core.serde.values import dump
+from rayrdma.framework.replica.step_workers import StepWorkers
+from tests.framework.outside.callees import Plain, create
 
 
 @rayrdma.step

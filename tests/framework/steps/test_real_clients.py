@@ -16,12 +16,12 @@ import pytest
 import ray
 
 import rayrdma
-from tests.actors.leftovers import runs as is_running
-from tests.actors.leftovers import wait_for
-from tests.actors.replicated.outside.callees import Async, apply, create
-from tests.actors.replicated.steps import clients
-from tests.actors.replicated.steps.postgresql import postgresql
-from tests.actors.replicated.steps.samples import do
+from tests.framework.outside.callees import Async, apply, create
+from tests.framework.steps import clients
+from tests.framework.steps.postgresql import postgresql
+from tests.framework.steps.samples import do
+from tests.leftovers import runs as is_running
+from tests.leftovers import wait_for
 
 pytestmark = [pytest.mark.live, pytest.mark.slow]
 

@@ -13,9 +13,9 @@ from multidict import CIMultiDict, CIMultiDictProxy
 from ray.exceptions import RayTaskError
 from yarl import URL
 
-from rayrdma.actors.replicated.outside.answers import failure, value_of
-from rayrdma.actors.replicated.steps.answers import pack_error
-from rayrdma.replication.serde.calls import unpack
+from rayrdma.framework.core.serde.calls import unpack
+from rayrdma.framework.outside.answers import failure, value_of
+from rayrdma.framework.steps.answers import pack_error
 
 ADDRESS = "http://localhost/charge"
 SENT = {"Authorization": "Bearer top-secret"}

@@ -16,10 +16,10 @@ import tenacity
 
 import rayrdma
 from rayrdma import UsageError
-from rayrdma.actors.replicated.steps import answers
+from rayrdma.framework.steps import answers
 from rayrdma.testing import SimulatedCluster
-from tests.actors.replicated.outside.callees import Account, Async, Plain, create, double
-from tests.actors.replicated.steps.samples import count, do, do_async, each_form, note, note_later
+from tests.framework.outside.callees import Account, Async, Plain, create, double
+from tests.framework.steps.samples import count, do, do_async, each_form, note, note_later
 
 SEEN = []
 

@@ -8,12 +8,12 @@ import os
 import pytest
 
 from rayrdma import UsageError
-from rayrdma.replication.consensus.interface import Moment
-from rayrdma.replication.coroutines.machine import CoroutineMachine
-from rayrdma.replication.executor.stand_alone import StandAloneExecutor
-from rayrdma.replication.serde import instance, state
-from rayrdma.replication.serde.calls import error_in, pack
-from tests.actors.replicated.outside.callees import Async, Plain, create
+from rayrdma.framework.core.consensus.interface import Moment
+from rayrdma.framework.core.coroutines.machine import CoroutineMachine
+from rayrdma.framework.core.executor.stand_alone import StandAloneExecutor
+from rayrdma.framework.core.serde import instance, state
+from rayrdma.framework.core.serde.calls import error_in, pack
+from tests.framework.outside.callees import Async, Plain, create
 
 pytestmark = pytest.mark.world
 

@@ -17,15 +17,15 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 import pytest
 
+from rayrdma.framework.storage import bucket as storage_bucket
+from rayrdma.framework.storage.epochs import claim_epoch, delete_epochs_before, end_journal, withdraw_claim
+from rayrdma.framework.storage.files import Folder, open_storage_files, run_storage_steps
+from rayrdma.framework.storage.journal_reader import read_latest_state
+from rayrdma.framework.storage.journal_writer import JournalWriter, write_snapshot
+from rayrdma.framework.storage.operations import Epochs, delete_all
+from rayrdma.framework.storage.paths import actor_path_of, list_actor_paths
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.storage import bucket as storage_bucket
-from rayrdma.storage.epochs import claim_epoch, delete_epochs_before, end_journal, withdraw_claim
-from rayrdma.storage.files import Folder, open_storage_files, run_storage_steps
-from rayrdma.storage.journal_reader import read_latest_state
-from rayrdma.storage.journal_writer import JournalWriter, write_snapshot
-from rayrdma.storage.operations import Epochs, delete_all
-from rayrdma.storage.paths import actor_path_of, list_actor_paths
-from tests.storage.test_stored_blobs import naming
+from tests.framework.storage.test_stored_blobs import naming
 
 PLACE = "s3://bucket/storage/actor"
 REQUEST_SECONDS = 0.02

@@ -17,14 +17,14 @@ from unittest.mock import patch
 
 import pytest
 
+from rayrdma.framework.storage import epochs, journal_reader, journal_writer
+from rayrdma.framework.storage import folder as storage_folder
+from rayrdma.framework.storage.file_names import provisional_marker_name
+from rayrdma.framework.storage.files import StorageProblem, run_storage_steps
+from rayrdma.framework.storage.journal import StoredState
+from rayrdma.framework.storage.operations import Epochs, Get, Put
 from rayrdma.laboratory.mutants.mutant import mutate
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.storage import epochs, journal_reader, journal_writer
-from rayrdma.storage import folder as storage_folder
-from rayrdma.storage.file_names import provisional_marker_name
-from rayrdma.storage.files import StorageProblem, run_storage_steps
-from rayrdma.storage.journal import StoredState
-from rayrdma.storage.operations import Epochs, Get, Put
 from rayrdma.testing.world.volatile_disk import ALLOCATING, SYNCS, Killed, Survives, VolatileDisk, os_error
 from tests.merged_modules import merged, merged_mutant
 from tests.schedules import schedules

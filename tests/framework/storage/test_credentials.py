@@ -10,15 +10,15 @@ from typing import Any
 import pytest
 from pyarrow.fs import FileInfo, FileType
 
-from rayrdma.actors.replicated.node.shared_credentials import hide_credentials, share_credentials
-from rayrdma.laboratory.snapshot_folder import SnapshotFolder
+from rayrdma.framework.earlier.snapshot_folder import SnapshotFolder
+from rayrdma.framework.node.shared_credentials import hide_credentials, share_credentials
+from rayrdma.framework.storage import bucket
+from rayrdma.framework.storage.credentials import Credentials, keyring, split_credentials
+from rayrdma.framework.storage.files import StorageProblem, open_storage_files
+from rayrdma.framework.storage.operations import Epochs
+from rayrdma.framework.storage.paths import actor_path_of, display_path, list_actor_paths, normalize_storage_path
 from rayrdma.model.errors import RayrdmaError, UsageError
-from rayrdma.storage import bucket
-from rayrdma.storage.credentials import Credentials, keyring, split_credentials
-from rayrdma.storage.files import StorageProblem, open_storage_files
-from rayrdma.storage.operations import Epochs
-from rayrdma.storage.paths import actor_path_of, display_path, list_actor_paths, normalize_storage_path
-from tests.storage.test_bucket_requests import SlowBucket
+from tests.framework.storage.test_bucket_requests import SlowBucket
 
 SECRET = "hunter2"
 

@@ -11,13 +11,13 @@ from typing import Any
 
 import pytest
 
-from rayrdma.storage.epochs import claim_epoch, end_journal
-from rayrdma.storage.file_format import LEGACY_MAGIC, MAGIC, decode_pieces, encode_piece
-from rayrdma.storage.files import Folder, StorageProblem, open_storage_files, run_storage_steps
-from rayrdma.storage.operations import Append, Get, Put
-from rayrdma.storage.paths import is_bucket
+from rayrdma.framework.storage.epochs import claim_epoch, end_journal
+from rayrdma.framework.storage.file_format import LEGACY_MAGIC, MAGIC, decode_pieces, encode_piece
+from rayrdma.framework.storage.files import Folder, StorageProblem, open_storage_files, run_storage_steps
+from rayrdma.framework.storage.operations import Append, Get, Put
+from rayrdma.framework.storage.paths import is_bucket
 from rayrdma.testing.world.volatile_disk import os_error
-from tests.storage.test_bucket_requests import store_calls
+from tests.framework.storage.test_bucket_requests import store_calls
 
 STREAM = "00000001/1.batches"
 
@@ -57,8 +57,8 @@ def test_streams_grow_beyond_their_padding(tmp_path: Path) -> None:
 
 FORK = f"""
 import os, pathlib, sys
-from rayrdma.storage.operations import Append
-from rayrdma.storage.files import Folder
+from rayrdma.framework.storage.operations import Append
+from rayrdma.framework.storage.files import Folder
 folder, (reader, writer) = Folder(pathlib.Path(sys.argv[1])), os.pipe()
 folder.execute(Append({STREAM!r}, b"before"))
 if os.fork():

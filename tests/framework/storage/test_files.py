@@ -1,4 +1,4 @@
-"""Files in a folder and in a bucket are what the rules of `rayrdma.storage.journal` take them for."""
+"""Files in a folder and in a bucket are what the rules of `rayrdma.framework.storage.journal` take them for."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from rayrdma.framework.storage.file_format import MAGIC, NewerFormat, decode_pieces, encode_piece
+from rayrdma.framework.storage.files import Bucket, Folder, StorageFiles, StorageProblem
+from rayrdma.framework.storage.operations import Append, Delete, Epochs, Get, List, Operation, Put
 from rayrdma.model.errors import UsageError
-from rayrdma.storage.file_format import MAGIC, NewerFormat, decode_pieces, encode_piece
-from rayrdma.storage.files import Bucket, Folder, StorageFiles, StorageProblem
-from rayrdma.storage.operations import Append, Delete, Epochs, Get, List, Operation, Put
-from tests.storage.test_journal import Storage
+from tests.framework.storage.test_journal import Storage
 
 SNAPSHOTS, STREAMS = ["00000001/0.snapshot", "00000012/claim-a"], ["00000001/0.batches", "00000001/1.batches"]
 DATA = st.binary(max_size=50)

@@ -12,10 +12,10 @@ from typing import Any
 import msgspec
 import pytest
 
+from rayrdma.framework.storage import epochs, file_names, journal_reader, journal_writer
+from rayrdma.framework.storage.journal import Claim, JournalIncomplete, Moved
+from rayrdma.framework.storage.operations import Append, Concurrently, Delete, Epochs, Get, List, Operation, Put, Read
 from rayrdma.laboratory.mutants.diff import Patch, read_patches
-from rayrdma.storage import epochs, file_names, journal_reader, journal_writer
-from rayrdma.storage.journal import Claim, JournalIncomplete, Moved
-from rayrdma.storage.operations import Append, Concurrently, Delete, Epochs, Get, List, Operation, Put, Read
 from tests.merged_modules import merged, merged_mutant
 from tests.schedules import schedules
 

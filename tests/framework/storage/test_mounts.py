@@ -2,11 +2,11 @@
 
 import pytest
 
-from rayrdma.actors.replicated.persistence.ownership import check_storage_is_shared
+from rayrdma.framework.core.consensus.interface import CodeUnavailable
+from rayrdma.framework.persistence.ownership import check_storage_is_shared
+from rayrdma.framework.storage import mounts
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.consensus.interface import CodeUnavailable
-from rayrdma.storage import mounts
-from tests.actors.replicated.persistence.test_storing import begin, spec_of
+from tests.framework.persistence.test_storing import begin, spec_of
 
 REMEDY = r"caches listings, [^\n]*; mount .*shared disk with the option actimeo=0 on every node$"
 

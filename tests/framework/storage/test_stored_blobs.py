@@ -7,17 +7,17 @@ from pathlib import Path
 
 import pytest
 
+from rayrdma.framework.storage import journal_reader, journal_writer, stored_blobs
+from rayrdma.framework.storage.epochs import claim_epoch
+from rayrdma.framework.storage.file_names import BLOB_FILE, SNAPSHOT_FILE, files_by_slot
+from rayrdma.framework.storage.files import run_storage_steps
+from rayrdma.framework.storage.journal import JournalIncomplete
+from rayrdma.framework.storage.operations import Concurrently
 from rayrdma.laboratory.mutants.diff import read_patches
-from rayrdma.replication.blobs.blob import blob_in_heap
-from rayrdma.replication.blobs.bundle import by_name, new_bundle
-from rayrdma.storage import journal_reader, journal_writer, stored_blobs
-from rayrdma.storage.epochs import claim_epoch
-from rayrdma.storage.file_names import BLOB_FILE, SNAPSHOT_FILE, files_by_slot
-from rayrdma.storage.files import run_storage_steps
-from rayrdma.storage.journal import JournalIncomplete
-from rayrdma.storage.operations import Concurrently
+from rayrdma.transports.blobs.blob import blob_in_heap
+from rayrdma.transports.blobs.bundle import by_name, new_bundle
+from tests.framework.storage.test_journal import Storage
 from tests.merged_modules import merged, merged_mutant
-from tests.storage.test_journal import Storage
 
 MODULES = stored_blobs, journal_reader, journal_writer
 REAL = merged(MODULES)

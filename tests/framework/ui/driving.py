@@ -10,7 +10,7 @@ from contextlib import contextmanager
 
 from aiohttp import web
 
-from rayrdma.ui.server import create_app, listen
+from rayrdma.framework.ui.server import create_app, listen
 
 TIMEOUT_S = 90
 

@@ -8,9 +8,9 @@ from contextlib import ExitStack
 import pytest
 
 import rayrdma
-from tests.actors.leftovers import wait_for
+from tests.framework.ui.driving import TIMEOUT_S, follow, running_ui, see, text_of, wait_until
 from tests.laboratory.results.browser import browsing
-from tests.ui.driving import TIMEOUT_S, follow, running_ui, see, text_of, wait_until
+from tests.leftovers import wait_for
 
 pytestmark = [pytest.mark.browser, pytest.mark.live, pytest.mark.slow]
 

@@ -7,11 +7,11 @@ import time
 import pytest
 from msgspec.structs import replace
 
-from rayrdma.actors.replicated.spec.status import NodeStatus, ReplicaStatus, Status, TaskStatus
-from rayrdma.replication.inspection.records import CallInfo
-from rayrdma.ui import cluster
+from rayrdma.framework.core.inspection.records import CallInfo
+from rayrdma.framework.spec.status import NodeStatus, ReplicaStatus, Status, TaskStatus
+from rayrdma.framework.ui import cluster
+from tests.framework.ui.driving import follow, see, serving, text_of, wait_until
 from tests.laboratory.results.browser import browsing
-from tests.ui.driving import follow, see, serving, text_of, wait_until
 
 pytestmark = pytest.mark.browser
 

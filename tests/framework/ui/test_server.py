@@ -6,9 +6,9 @@ import sys
 import pytest
 from aiohttp import test_utils
 
-from rayrdma.actors.replicated.spec.names import MAX_ACTOR_NAME_CHARS
 from rayrdma.cli import main
-from rayrdma.ui.server import create_app, listen
+from rayrdma.framework.spec.names import MAX_ACTOR_NAME_CHARS
+from rayrdma.framework.ui.server import create_app, listen
 
 
 def request(path, host="127.0.0.1:8275", method="GET"):
@@ -64,7 +64,7 @@ def test_a_taken_port_is_one_line(capsys):
 
 def test_without_aiohttp_one_line_names_the_extra(capsys, monkeypatch):
     monkeypatch.setitem(sys.modules, "aiohttp", None)
-    monkeypatch.delitem(sys.modules, "rayrdma.ui.server")
+    monkeypatch.delitem(sys.modules, "rayrdma.framework.ui.server")
     assert main(["ui"]) == 69
     (line,) = capsys.readouterr().err.splitlines()
     assert "needs aiohttp: run pip install '.[ui]'" in line

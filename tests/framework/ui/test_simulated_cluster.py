@@ -12,13 +12,13 @@ import pytest
 from rich.console import Console
 
 import rayrdma
-from rayrdma.actors.ray_support import nodes
-from rayrdma.actors.replicated.api.cluster_status import collect_statuses
-from rayrdma.actors.replicated.hosting import health
-from rayrdma.actors.replicated.hosting.gateway import Gateway
 from rayrdma.cli.actors import _print_statuses
-from rayrdma.ui import cluster, readings
-from rayrdma.ui.markup import Query
+from rayrdma.framework.api.cluster_status import collect_statuses
+from rayrdma.framework.hosting import health
+from rayrdma.framework.hosting.gateway import Gateway
+from rayrdma.framework.ui import cluster, readings
+from rayrdma.framework.ui.markup import Query
+from rayrdma.system.ray_support import nodes
 
 MODULES = [readings]
 pytestmark = pytest.mark.world(modules=MODULES)

@@ -5,14 +5,14 @@ import threading
 
 from msgspec.structs import replace
 
-from rayrdma.actors.replicated.spec.status import NodeStatus, ReplicaStatus, Status
-from rayrdma.replication.inspection.records import CallFrame, CallInfo
-from rayrdma.ui import readings
-from rayrdma.ui.actor_views import actor_page, overview
-from rayrdma.ui.call_views import calls_section
-from rayrdma.ui.layout import staleness
-from rayrdma.ui.markup import Query
-from rayrdma.ui.readings import Reading, Readings
+from rayrdma.framework.core.inspection.records import CallFrame, CallInfo
+from rayrdma.framework.spec.status import NodeStatus, ReplicaStatus, Status
+from rayrdma.framework.ui import readings
+from rayrdma.framework.ui.actor_views import actor_page, overview
+from rayrdma.framework.ui.call_views import calls_section
+from rayrdma.framework.ui.layout import staleness
+from rayrdma.framework.ui.markup import Query
+from rayrdma.framework.ui.readings import Reading, Readings
 
 HOSTILE = '"><img src=x>\x1b[2J[bold]\ud800\u202e'
 QUERY = Query("token")

@@ -22,7 +22,7 @@ from xml.etree import ElementTree
 
 import numpy as np
 
-from tests.actors.replicated.watch import pure_idioms
+from tests.framework.watch import pure_idioms
 
 IDIOMS = {}
 total = 0

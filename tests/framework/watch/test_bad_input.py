@@ -16,10 +16,10 @@ from unittest.mock import patch
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.watch.hook import ProfileHook
-from rayrdma.replication.serde.collector import without_collections
-from rayrdma.replication.state_machine.events import HOOK_REPLACERS, IS_LOST_IN_OVERFLOW, get_hook
-from rayrdma.replication.state_machine.execution import Execution
+from rayrdma.framework.core.serde.collector import without_collections
+from rayrdma.framework.core.state_machine.events import HOOK_REPLACERS, IS_LOST_IN_OVERFLOW, get_hook
+from rayrdma.framework.core.state_machine.execution import Execution
+from rayrdma.framework.watch.hook import ProfileHook
 from rayrdma.testing import SimulatedCluster
 
 LIBC = ctypes.CDLL(None)

@@ -19,9 +19,9 @@ import pytest
 from ray.exceptions import ActorDiedError
 
 import rayrdma
-from rayrdma.actors.replicated.persistence import replay
-from rayrdma.actors.replicated.persistence.backups import list_stored_actors
-from rayrdma.replication.coroutines.event_loop.compiled_calls import call_visibly
+from rayrdma.framework.core.coroutines.event_loop.compiled_calls import call_visibly
+from rayrdma.framework.persistence import replay
+from rayrdma.framework.persistence.backups import list_stored_actors
 from rayrdma.testing import SimulatedCluster
 
 pytestmark = [pytest.mark.world, pytest.mark.versions]

@@ -15,7 +15,7 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.replication.coroutines.event_loop.tasks import Discarded
+from rayrdma.framework.core.coroutines.event_loop.tasks import Discarded
 from rayrdma.testing import SimulatedCluster
 
 pytestmark = [pytest.mark.world, pytest.mark.versions]

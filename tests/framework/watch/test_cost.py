@@ -7,9 +7,9 @@ import sys
 
 import pytest
 
-from rayrdma.actors.replicated.watch import hook
-from rayrdma.actors.replicated.watch.outside_state import Contents
-from rayrdma.replication.state_machine.execution import Execution
+from rayrdma.framework.core.state_machine.execution import Execution
+from rayrdma.framework.watch import hook
+from rayrdma.framework.watch.outside_state import Contents
 
 pytestmark = pytest.mark.versions
 LIMIT = 10

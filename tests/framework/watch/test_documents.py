@@ -10,9 +10,9 @@ import pytest
 from PIL import Image, ImageDraw
 from scipy import interpolate, sparse
 
-from rayrdma.actors.replicated.determinism.install import installed
-from rayrdma.actors.replicated.watch.hook import ProfileHook
-from rayrdma.replication.state_machine.execution import Execution
+from rayrdma.framework.core.state_machine.execution import Execution
+from rayrdma.framework.determinism.install import installed
+from rayrdma.framework.watch.hook import ProfileHook
 
 VALUE = None
 

@@ -12,9 +12,9 @@ from unittest.mock import patch
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.watch.garbage import Garbage
-from rayrdma.replication.coroutines.event_loop.tasks import Discarded
-from rayrdma.replication.coroutines.variables import MAX_OBJECTS
+from rayrdma.framework.core.coroutines.event_loop.tasks import Discarded
+from rayrdma.framework.core.coroutines.variables import MAX_OBJECTS
+from rayrdma.framework.watch.garbage import Garbage
 from rayrdma.testing import SimulatedCluster
 
 pytestmark = [pytest.mark.world, pytest.mark.versions]

@@ -11,10 +11,10 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.replicated.watch.guard import EffectGuard
-from rayrdma.replication.consensus.interface import READ_MOMENT
-from rayrdma.replication.coroutines.event_loop.tasks import Discarded
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.consensus.interface import READ_MOMENT
+from rayrdma.framework.core.coroutines.event_loop.tasks import Discarded
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.watch.guard import EffectGuard
 from rayrdma.testing import SimulatedCluster
 
 

@@ -10,10 +10,10 @@ import numpy as np
 import pydantic
 import pytest
 
-from rayrdma.actors.replicated.watch.changes import Changes
-from rayrdma.actors.replicated.watch.hook import ProfileHook
-from rayrdma.actors.replicated.watch.outside_state import Contents
-from rayrdma.replication.state_machine.execution import Execution
+from rayrdma.framework.core.state_machine.execution import Execution
+from rayrdma.framework.watch.changes import Changes
+from rayrdma.framework.watch.hook import ProfileHook
+from rayrdma.framework.watch.outside_state import Contents
 
 pytestmark = pytest.mark.versions
 ROWS = {}

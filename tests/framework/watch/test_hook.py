@@ -20,11 +20,11 @@ import prometheus_client
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.determinism.install import installed
-from rayrdma.actors.replicated.watch.hook import ProfileHook
-from rayrdma.replication.executor.auditor import Host
-from tests.actors.replicated.watch import outside_idioms, pure_idioms
-from tests.replication.pool_members import LedActor
+from rayrdma.framework.core.executor.auditor import Host
+from rayrdma.framework.determinism.install import installed
+from rayrdma.framework.watch.hook import ProfileHook
+from tests.framework.core.pool_members import LedActor
+from tests.framework.watch import outside_idioms, pure_idioms
 
 LIBC = ctypes.CDLL(None)
 OPEN = {}

@@ -7,10 +7,10 @@ import sys
 
 import pytest
 
-from rayrdma.actors.replicated.determinism.install import installed
-from rayrdma.actors.replicated.watch.hook import ProfileHook
-from rayrdma.actors.replicated.watch.outside_state import Contents
-from rayrdma.replication.state_machine.execution import Execution
+from rayrdma.framework.core.state_machine.execution import Execution
+from rayrdma.framework.determinism.install import installed
+from rayrdma.framework.watch.hook import ProfileHook
+from rayrdma.framework.watch.outside_state import Contents
 
 pytestmark = pytest.mark.slow
 pd, torch, nx, sortedcontainers = map(pytest.importorskip, ["pandas", "torch", "networkx", "sortedcontainers"])

@@ -13,10 +13,10 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from rayrdma.actors.replicated.determinism.install import installed
-from rayrdma.actors.replicated.watch import hook
+from rayrdma.framework.determinism.install import installed
+from rayrdma.framework.watch import hook
 from rayrdma.laboratory.mutants.diff import read_patches
-from tests.actors.replicated.watch import (
+from tests.framework.watch import (
     outside_idioms,
     test_bad_input,
     test_callbacks,

@@ -11,11 +11,11 @@ import uuid
 import numpy as np
 import pytest
 
-from rayrdma.actors.replicated.determinism.install import installed
-from rayrdma.actors.replicated.watch.hook import ProfileHook
-from rayrdma.replication.state_machine.execution import Execution
-from tests.actors.replicated.corpus.values import INSTANCE_ID
-from tests.actors.replicated.watch.test_hook import actor_for, has_state
+from rayrdma.framework.core.state_machine.execution import Execution
+from rayrdma.framework.determinism.install import installed
+from rayrdma.framework.watch.hook import ProfileHook
+from tests.framework.corpus.values import INSTANCE_ID
+from tests.framework.watch.test_hook import actor_for, has_state
 
 STARTED = time.time()
 WORKER = f"worker-{os.getpid()}"

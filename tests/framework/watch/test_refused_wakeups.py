@@ -12,7 +12,7 @@ import ray
 
 import rayrdma
 from rayrdma.testing import SimulatedCluster
-from tests.actors.replicated.watch.test_cleanup import outcome
+from tests.framework.watch.test_cleanup import outcome
 
 pytestmark = [pytest.mark.world, pytest.mark.versions]
 seen = []

@@ -11,7 +11,7 @@ from unittest.mock import Mock, patch
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.code import stray_threads
+from rayrdma.framework.code import stray_threads
 from rayrdma.testing import SimulatedCluster
 
 pytestmark = [pytest.mark.world, pytest.mark.versions]

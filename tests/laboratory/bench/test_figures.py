@@ -4,7 +4,6 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from rayrdma.clusters.capacity import processors
 from rayrdma.laboratory.bench.arena import DECISION_ROW_NAME, MEMORIES, MEMORY_SETS, ShmFixture
 from rayrdma.laboratory.bench.arrays import arrays
 from rayrdma.laboratory.bench.carriers import direct_call
@@ -14,6 +13,7 @@ from rayrdma.laboratory.bench.log import log
 from rayrdma.laboratory.bench.steps import awaited_calls, missing_peers, peer_versions, steps, time_in_turns
 from rayrdma.laboratory.bench.suite import shared_memory, simulator
 from rayrdma.protocols import PROTOCOLS
+from rayrdma.system.capacity import processors
 
 
 def test_a_figure_is_the_median_and_the_99th_percentile() -> None:

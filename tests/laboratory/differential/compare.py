@@ -14,11 +14,11 @@ from typing import NamedTuple
 from unittest import mock
 
 from rayrdma import Experiment, RayrdmaError, Result, RunConfig, ScalingConfig, explore
-from rayrdma.actors.ray_support.cluster import ray_session
 from rayrdma.laboratory.simulator.explore.case import Case as ExploredCase
 from rayrdma.laboratory.simulator.explore.choosers import RandomWalk
 from rayrdma.laboratory.simulator.explore.search import Search
 from rayrdma.model.equality import value_key
+from rayrdma.system.ray_support.cluster import ray_session
 from tests.ray_home import use_ray_home
 
 from .generate import TIMED_TWISTS, generate

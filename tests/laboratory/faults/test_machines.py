@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rayrdma.actors.laboratory.host.network import DelayedConnection, LiveNetwork
+from rayrdma.actors.host.network import DelayedConnection, LiveNetwork
 from rayrdma.clusters.placement import Placement
 from rayrdma.laboratory.experiment import Experiment, RunConfig, ScalingConfig, replay
 from rayrdma.laboratory.faults.network import Network

@@ -86,7 +86,7 @@ BY_HAND = {
 }
 """Too few random schedules expose these mutants.
 
-Their schedules are written out in `test_catch_up.py` and `test_open_slot.py`, in `tests/replication/consensus/`.
+Their schedules are written out in `test_catch_up.py` and `test_open_slot.py`, in `tests/framework/core/consensus/`.
 """
 
 

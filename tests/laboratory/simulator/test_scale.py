@@ -29,8 +29,6 @@ from rayrdma import (
     make_topology,
     replay,
 )
-from rayrdma.clusters import capacity
-from rayrdma.clusters.capacity import NotEnoughMemory
 from rayrdma.laboratory import experiment
 from rayrdma.laboratory.results import recording, repetition, trace_file
 from rayrdma.laboratory.simulator import budget, tracing
@@ -42,6 +40,8 @@ from rayrdma.model.errors import ProtocolError
 from rayrdma.model.graph import complete
 from rayrdma.model.permissions import everyone, exclusive_writer
 from rayrdma.model.trace import Sent
+from rayrdma.system import capacity
+from rayrdma.system.capacity import NotEnoughMemory
 
 
 class Ball(Record, frozen=True):

@@ -7,11 +7,11 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from rayrdma.actors.process.live_process import CrashCountdown, LiveProcess, kill_this_process
 from rayrdma.laboratory.bench.arena import NoPeers
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import ENCODE, Record, Value
 from rayrdma.model.signatures import Identity, Signer, Verifier
+from rayrdma.system.process.live_process import CrashCountdown, LiveProcess, kill_this_process
 from rayrdma.transports.links import Envelope
 
 

@@ -11,7 +11,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rayrdma.actors.process.omega import (
+from rayrdma.model.memory import Memory
+from rayrdma.system.process.omega import (
     HEARTBEATS,
     HEARTBEATS_BEFORE_TIMEOUT_DECAY,
     SUSPICION_TIMEOUT_STEPS,
@@ -21,9 +22,8 @@ from rayrdma.actors.process.omega import (
     heartbeat_region,
     is_process_dead,
 )
-from rayrdma.model.memory import Memory
 from rayrdma.transports.connection import PENDING
-from tests.actors.leftovers import wait_for
+from tests.leftovers import wait_for
 
 
 class Silence:
@@ -254,7 +254,7 @@ def test_a_process_that_hangs_in_one_step_is_taken_for_dead_until_it_goes_on(mon
         def show(self, count: int) -> None:
             shown.append(count)
 
-    monkeypatch.setattr("rayrdma.actors.process.omega.HANG_TIMEOUT_S", 0.01)
+    monkeypatch.setattr("rayrdma.system.process.omega.HANG_TIMEOUT_S", 0.01)
     omega = LiveOmega(0, 1, Shows(), period=2**-16, steps=lambda: steps[0])
     omega.start()
 

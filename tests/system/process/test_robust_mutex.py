@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.actors.process.robust_mutex import RobustMutex
+from rayrdma.system.process.robust_mutex import RobustMutex
 
 HOLDS = """
 import sys, time
 from pathlib import Path
-from rayrdma.actors.process.robust_mutex import RobustMutex
+from rayrdma.system.process.robust_mutex import RobustMutex
 mutex = RobustMutex(Path(sys.argv[1]))
 mutex.hold()
 print(flush=True)

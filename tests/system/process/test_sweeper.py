@@ -14,9 +14,9 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.actors.process import sweeper
-from rayrdma.actors.process.sweeper import OWNER, claim, create_swept_directory
-from tests.actors.leftovers import runs, wait_for, wait_until_gone
+from rayrdma.system.process import sweeper
+from rayrdma.system.process.sweeper import OWNER, claim, create_swept_directory
+from tests.leftovers import runs, wait_for, wait_until_gone
 from tests.needs import require_user_namespaces
 
 pytestmark = pytest.mark.live

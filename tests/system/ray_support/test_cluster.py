@@ -6,8 +6,8 @@ import socket
 import pytest
 import ray
 
-from rayrdma.actors.ray_support.cluster import AUTO_ADDRESS, ray_session
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.system.ray_support.cluster import AUTO_ADDRESS, ray_session
 
 MISMATCH = (
     "Version mismatch: The cluster was started with:\n    Ray: 2.61.0\n    Python: 3.11.2\n"

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import ray
 
-from rayrdma.actors.ray_support import fork_server
+from rayrdma.system.ray_support import fork_server
 
 pytestmark = pytest.mark.live
 

@@ -11,12 +11,12 @@ from pathlib import Path
 import pytest
 
 import rayrdma
-from rayrdma.actors.ray_support.hash_seed import VARIABLE
-from rayrdma.actors.replicated.directory.create import leave_pool
-from rayrdma.actors.replicated.hosting import creation
-from rayrdma.actors.replicated.persistence import backups, pool_replay, replay
-from rayrdma.actors.replicated.persistence.records import read_description
-from rayrdma.storage.paths import actor_path_of
+from rayrdma.framework.directory.create import leave_pool
+from rayrdma.framework.hosting import creation
+from rayrdma.framework.persistence import backups, pool_replay, replay
+from rayrdma.framework.persistence.records import read_description
+from rayrdma.framework.storage.paths import actor_path_of
+from rayrdma.system.ray_support.hash_seed import VARIABLE
 from tests.simulated import restart_cluster
 from tests.tally import Tally
 
@@ -96,7 +96,7 @@ def test_an_actor_that_was_stored_without_a_seed_gets_one(world):
 PROGRAM = """
 import os, pickle, signal, sys
 import ray, rayrdma
-from rayrdma.actors.ray_support.cluster import ray_session
+from rayrdma.system.ray_support.cluster import ray_session
 
 @rayrdma.replicated(replicas=2)
 class Hasher:

@@ -7,8 +7,8 @@ import socket
 
 import pytest
 
-from rayrdma.actors.ray_support import head as module
-from rayrdma.actors.ray_support.head import Head, HeadLost
+from rayrdma.system.ray_support import head as module
+from rayrdma.system.ray_support.head import Head, HeadLost
 
 
 @pytest.mark.parametrize(("redis", "known"), [(False, True), (True, True), (True, False)])

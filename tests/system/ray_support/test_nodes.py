@@ -6,8 +6,8 @@ import pytest
 import ray
 from ray.exceptions import ActorUnschedulableError
 
-from rayrdma.actors.ray_support.nodes import explain_lost_nodes
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.system.ray_support.nodes import explain_lost_nodes
 
 
 def test_the_machine_that_was_lost_is_named(monkeypatch: pytest.MonkeyPatch) -> None:

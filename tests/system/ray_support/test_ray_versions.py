@@ -10,7 +10,7 @@ import pytest
 import ray
 
 from rayrdma import EnvironmentProblem, Experiment, RunConfig
-from rayrdma.actors.ray_support import cluster, fork_server, ray_private
+from rayrdma.system.ray_support import cluster, fork_server, ray_private
 from tests.cli.command import environment
 
 NAMES = [
@@ -30,7 +30,7 @@ def test_ray_has_each_private_name() -> None:
 WITHOUT = """
 import os, signal
 import rayrdma
-from rayrdma.actors.ray_support import cluster, ray_private
+from rayrdma.system.ray_support import cluster, ray_private
 for name, value in list(vars(ray_private).items()):
     if name.isupper():
         setattr(ray_private, name, "ray.gone.name" if isinstance(value, str) else ["ray.gone"])
@@ -84,7 +84,7 @@ def test_an_experiment_decides(on_ray: str, transport: str) -> None:
 
 BACKGROUND = """
 import threading, ray
-from rayrdma.actors.ray_support.ray_private import never_start_ray
+from rayrdma.system.ray_support.ray_private import never_start_ray
 ray.init = lambda: print("started by", threading.current_thread().name) or exit()
 def job():
     never_start_ray()
@@ -113,7 +113,7 @@ import sys
 import ray
 from ray._private import services
 from rayrdma import EnvironmentProblem
-from rayrdma.actors.ray_support import cluster
+from rayrdma.system.ray_support import cluster
 get_node, failures = services.get_node, list(range(int(sys.argv[1])))
 def time_out(*arguments):
     if failures:

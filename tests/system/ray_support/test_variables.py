@@ -9,11 +9,11 @@ import pytest
 import ray
 from ray._private.utils import update_envs
 
-from rayrdma.actors.ray_support.variables import SUBMITTED_JOB_VARIABLE, with_variables
-from rayrdma.actors.replicated.construction.constructor import construct
-from rayrdma.actors.replicated.directory.ray_client import run_in_cluster
-from rayrdma.actors.replicated.persistence.storage_config import STORAGE_PATH_VARIABLE, _path_from_environment
-from tests.actors.replicated.outside.test_jobs import job
+from rayrdma.framework.construction.constructor import construct
+from rayrdma.framework.directory.ray_client import run_in_cluster
+from rayrdma.framework.persistence.storage_config import STORAGE_PATH_VARIABLE, _path_from_environment
+from rayrdma.system.ray_support.variables import SUBMITTED_JOB_VARIABLE, with_variables
+from tests.framework.outside.test_jobs import job
 
 
 class Service:

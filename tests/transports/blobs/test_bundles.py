@@ -8,16 +8,16 @@ import numpy as np
 import pytest
 from blake3 import blake3
 
+from rayrdma.framework.core.consensus.entries import Batch, Command, Outcome, read_batch
+from rayrdma.framework.core.serde.array_arguments import RESULT_REDUCERS
+from rayrdma.framework.core.serde.calls import pack
+from rayrdma.framework.core.serde.digest import digest
+from rayrdma.framework.core.serde.instance import pack_state
+from rayrdma.framework.core.serde.values import dump, load
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.blobs.blob import MAX_BLOB_BYTES, MIN_BLOB_BYTES, blob_in_heap, id_of
-from rayrdma.replication.blobs.bundle import BUNDLE_PREFIX, by_name, with_blobs, with_old_ids
-from rayrdma.replication.blobs.records import encode_record
-from rayrdma.replication.consensus.entries import Batch, Command, Outcome, read_batch
-from rayrdma.replication.serde.array_arguments import RESULT_REDUCERS
-from rayrdma.replication.serde.calls import pack
-from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.instance import pack_state
-from rayrdma.replication.serde.values import dump, load
+from rayrdma.transports.blobs.blob import MAX_BLOB_BYTES, MIN_BLOB_BYTES, blob_in_heap, id_of
+from rayrdma.transports.blobs.bundle import BUNDLE_PREFIX, by_name, with_blobs, with_old_ids
+from rayrdma.transports.blobs.records import encode_record
 
 DATA = random.Random(0).randbytes(2 * MIN_BLOB_BYTES)
 

@@ -3,12 +3,12 @@
 import pytest
 
 import rayrdma
-from rayrdma.replication.blobs.blob import Blob, blob_in_heap, old_id_of
-from rayrdma.replication.blobs.bundle import by_name, new_bundle
-from rayrdma.replication.blobs.records import encode_record, record_decoder
-from rayrdma.storage.files import Folder, run_storage_steps
-from rayrdma.storage.journal_reader import read_epoch
-from rayrdma.storage.journal_writer import JournalWriter, write_snapshot
+from rayrdma.framework.storage.files import Folder, run_storage_steps
+from rayrdma.framework.storage.journal_reader import read_epoch
+from rayrdma.framework.storage.journal_writer import JournalWriter, write_snapshot
+from rayrdma.transports.blobs.blob import Blob, blob_in_heap, old_id_of
+from rayrdma.transports.blobs.bundle import by_name, new_bundle
+from rayrdma.transports.blobs.records import encode_record, record_decoder
 from tests.simulated import restart_cluster
 
 XXH3_BLOCK_BYTES = 1024

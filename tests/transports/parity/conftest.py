@@ -42,8 +42,8 @@ def _open(name: str, request: pytest.FixtureRequest, stack: ExitStack) -> Arm:
         from .verbs_arm import FlagsArm, VerbsArm
 
         return VerbsArm() if name == VerbsArm.name else FlagsArm()
-    from rayrdma.actors.ray_support.cluster import ray_session
-    from rayrdma.actors.ray_support.nodes import first_nodes, this_node_id
+    from rayrdma.system.ray_support.cluster import ray_session
+    from rayrdma.system.ray_support.nodes import first_nodes, this_node_id
 
     from .ray_arm import RayArm
 

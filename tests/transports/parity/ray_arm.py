@@ -13,7 +13,7 @@ from typing import Any
 import ray
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from rayrdma.actors.ray_support.nodes import run_on_nodes, this_node_id
+from rayrdma.system.ray_support.nodes import run_on_nodes, this_node_id
 from rayrdma.transports.ray_channel import RayEnd, RayServer, sender
 from rayrdma.transports.shm import Segment
 from rayrdma.transports.wire_format import FrameConnection

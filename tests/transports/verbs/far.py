@@ -16,7 +16,7 @@ from itertools import count
 from multiprocessing.connection import Client, Listener
 from typing import Any
 
-from rayrdma.actors.laboratory.wiring import Wiring
+from rayrdma.actors.wiring import Wiring
 from rayrdma.laboratory.checks.observation import Observation
 from rayrdma.laboratory.checks.registry import check
 from rayrdma.laboratory.inputs.scenario import Scenario

@@ -19,15 +19,15 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
 
-from rayrdma.actors.laboratory.devices import shared_device, why_no_device
-from rayrdma.actors.laboratory.host.process_group import ProcessGroup
-from rayrdma.actors.laboratory.memory_layout import MemoryLayout
-from rayrdma.actors.laboratory.observing import RoundRecord, observe
-from rayrdma.actors.laboratory.reports import HostReport, InstanceReport, Progress
-from rayrdma.actors.laboratory.wiring import Wiring
-from rayrdma.actors.process.live_process import kill_this_process
+from rayrdma.actors.devices import shared_device, why_no_device
+from rayrdma.actors.host.process_group import ProcessGroup
+from rayrdma.actors.memory_layout import MemoryLayout
+from rayrdma.actors.observing import RoundRecord, observe
+from rayrdma.actors.reports import HostReport, InstanceReport, Progress
+from rayrdma.actors.wiring import Wiring
 from rayrdma.laboratory.checks.observation import Observation
 from rayrdma.laboratory.inputs.scenario import Scenario
+from rayrdma.system.process.live_process import kill_this_process
 from rayrdma.transports.verbs.agent import VerbsMemory
 from rayrdma.transports.verbs.handshake import Keys
 from tests.transports.parity.live import die_with_parent

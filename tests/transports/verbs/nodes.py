@@ -14,23 +14,23 @@ from typing import NamedTuple
 import cloudpickle
 import ray
 
-from rayrdma.actors.replicated.caller.sessions.blocking import LogClient, result
-from rayrdma.actors.replicated.code.bundle import bundle_class
-from rayrdma.actors.replicated.hosting import memory_actor
-from rayrdma.actors.replicated.node.dialing import LocalDialer
-from rayrdma.actors.replicated.node.heartbeats import Priority
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.actors.replicated.node.segments import MachineShare
-from rayrdma.actors.replicated.replica import failure_detector, memory_connections
-from rayrdma.actors.replicated.replica.runner import LocalReplica
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
-from rayrdma.actors.replicated.spec.limits import NO_LIMIT, shape_for
-from rayrdma.replication.consensus.entries import LOG, Command, MemorySet
-from rayrdma.replication.consensus.requests import discard_result
-from rayrdma.replication.serde.calls import pack
+from rayrdma.framework.caller.sessions.blocking import LogClient, result
+from rayrdma.framework.code.bundle import bundle_class
+from rayrdma.framework.core.consensus.entries import LOG, Command, MemorySet
+from rayrdma.framework.core.consensus.requests import discard_result
+from rayrdma.framework.core.serde.calls import pack
+from rayrdma.framework.hosting import memory_actor
+from rayrdma.framework.node.dialing import LocalDialer
+from rayrdma.framework.node.heartbeats import Priority
+from rayrdma.framework.node.log_directory import LogDirectory
+from rayrdma.framework.node.segments import MachineShare
+from rayrdma.framework.replica import failure_detector, memory_connections
+from rayrdma.framework.replica.runner import LocalReplica
+from rayrdma.framework.spec.actor_spec import ActorSpec
+from rayrdma.framework.spec.limits import NO_LIMIT, shape_for
 from rayrdma.transports.verbs import client, server  # noqa: F401 - imported once, instead of in each fork
 from rayrdma.transports.verbs.lines import Port
-from tests.actors.leftovers import wait_for
+from tests.leftovers import wait_for
 from tests.transports.verbs.fleet import Fork
 
 SECONDS = 120.0

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from tests.replication.killed import Deaths
+from tests.framework.core.killed import Deaths
 from tests.transports.verbs.fleet import Fleet
 
 pytestmark = pytest.mark.verbs

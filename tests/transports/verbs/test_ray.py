@@ -10,13 +10,13 @@ from typing import Any
 import pytest
 import ray
 
-from rayrdma.actors.laboratory.coordinator_actor import CoordinatorHost
-from rayrdma.actors.laboratory.participants import Participant
-from rayrdma.actors.laboratory.wiring import Wiring
+from rayrdma.actors.coordinator_actor import CoordinatorHost
+from rayrdma.actors.participants import Participant
+from rayrdma.actors.wiring import Wiring
 from rayrdma.laboratory.experiment import Experiment, RunConfig, ScalingConfig
 from rayrdma.transports.verbs.here import VARIABLE
-from tests.actors.leftovers import wait_for
 from tests.cli.command import Command
+from tests.leftovers import wait_for
 from tests.protocols.patient import PatientFastAndRobust
 
 pytestmark = pytest.mark.verbs
@@ -95,7 +95,7 @@ def some_without_device() -> Any:
 
 def test_pairs_that_differ_work_in_one_run(clean: None, monkeypatch: pytest.MonkeyPatch) -> None:
     """p2 and m2 have no device: p2 asks the hosts of m0 and m1; all are on one host, and share memory with m2."""
-    monkeypatch.setattr("rayrdma.actors.laboratory.coordinator.CoordinatorActor", some_without_device())
+    monkeypatch.setattr("rayrdma.actors.coordinator.CoordinatorActor", some_without_device())
     result = Experiment("disk-paxos", run=RunConfig("ray", "auto", rounds=5, timeout=TIMEOUT)).run()
     assert (result.verdict, result.rounds) == ("decided", 5), result.reason
     assert result.transports == {"verbs": 4, "tcp": 2, "shm": 3}

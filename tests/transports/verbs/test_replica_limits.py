@@ -6,9 +6,9 @@ import subprocess
 
 import pytest
 
-from rayrdma.replication.consensus.interface import StateTooLarge
+from rayrdma.framework.core.consensus.interface import StateTooLarge
 from rayrdma.transports.verbs import here
-from tests.actors.leftovers import wait_for
+from tests.leftovers import wait_for
 from tests.transports.verbs.nodes import SECONDS, SPEC, Node, check_linearizable
 
 pytestmark = pytest.mark.verbs

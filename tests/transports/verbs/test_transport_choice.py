@@ -7,9 +7,9 @@ from types import SimpleNamespace
 import pytest
 import ray
 
-from rayrdma.actors.replicated.hosting import transport_choice
-from rayrdma.actors.replicated.hosting.verbs_host import VerbsHost
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
+from rayrdma.framework.hosting import transport_choice
+from rayrdma.framework.hosting.verbs_host import VerbsHost
+from rayrdma.framework.node.log_directory import LogDirectory
 from rayrdma.transports.verbs.server import VerbsMemory
 from tests.transports.verbs.test_durable import REGIONS, N
 from tests.transports.verbs.together import HERE

@@ -8,7 +8,7 @@ import time
 from itertools import count
 from multiprocessing.connection import Client, Listener
 
-from rayrdma.actors.replicated.node.heartbeats import Priority
+from rayrdma.framework.node.heartbeats import Priority
 from tests.transports.verbs.nodes import SPEC, Node, check_linearizable
 
 PORT, KEY = 7_100, b"two nodes"

@@ -25,38 +25,38 @@ from ray.exceptions import (
     RayTaskError,
 )
 
-from rayrdma.actors.ray_support.head import head
-from rayrdma.actors.ray_support.nodes import (
-    NAMESPACE,
-    connection,
-    this_node_id,
-)
-from rayrdma.actors.ray_support.spread_record import has_spread
-from rayrdma.actors.replicated.caller.refs.endpoints import (
+from rayrdma.framework.caller.refs.endpoints import (
     close_sessions_of_stopped_actors,
     local_session_pool,
     share_session_pool,
     shared_session_pool,
 )
-from rayrdma.actors.replicated.caller.refs.gateway_selector import GatewaySelector, find_gateways
-from rayrdma.actors.replicated.caller.refs.left_running import on_stopped
-from rayrdma.actors.replicated.caller.refs.ray_actors import SHUTDOWN_TIMEOUT_S, stop_helper_actors
-from rayrdma.actors.replicated.caller.sessions.placement_dialers import TunnelDialer, remote_dialer
-from rayrdma.actors.replicated.caller.sessions.session_pool import SessionPool
-from rayrdma.actors.replicated.code.bundle import NO_CODE
-from rayrdma.actors.replicated.common.fork_hooks import forks
-from rayrdma.actors.replicated.node.errors import ActorStopped, DirectoryGone
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.actors.replicated.persistence.ownership import end_epoch
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, spec_from_response
-from rayrdma.actors.replicated.spec.lost_names import forget_log
-from rayrdma.actors.replicated.spec.spec_store import delete_spec
-from rayrdma.actors.replicated.spec.status import Status
+from rayrdma.framework.caller.refs.gateway_selector import GatewaySelector, find_gateways
+from rayrdma.framework.caller.refs.left_running import on_stopped
+from rayrdma.framework.caller.refs.ray_actors import SHUTDOWN_TIMEOUT_S, stop_helper_actors
+from rayrdma.framework.caller.sessions.placement_dialers import TunnelDialer, remote_dialer
+from rayrdma.framework.caller.sessions.session_pool import SessionPool
+from rayrdma.framework.code.bundle import NO_CODE
+from rayrdma.framework.common.fork_hooks import forks
+from rayrdma.framework.core.consensus.waits import WaitCall
+from rayrdma.framework.core.serde.finalizers import FINALIZER_TIMEOUT_S
+from rayrdma.framework.core.state_machine.context import forbid_call_in_method
+from rayrdma.framework.node.errors import ActorStopped, DirectoryGone
+from rayrdma.framework.node.log_directory import LogDirectory
+from rayrdma.framework.persistence.ownership import end_epoch
+from rayrdma.framework.spec.actor_spec import ActorSpec, spec_from_response
+from rayrdma.framework.spec.lost_names import forget_log
+from rayrdma.framework.spec.spec_store import delete_spec
+from rayrdma.framework.spec.status import Status
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.consensus.waits import WaitCall
-from rayrdma.replication.serde.finalizers import FINALIZER_TIMEOUT_S
-from rayrdma.replication.state_machine.context import forbid_call_in_method
+from rayrdma.system.ray_support.head import head
+from rayrdma.system.ray_support.nodes import (
+    NAMESPACE,
+    connection,
+    this_node_id,
+)
+from rayrdma.system.ray_support.spread_record import has_spread
 from rayrdma.transports.ownership import UntrustedPath
 from rayrdma.version import FORMAT
 

@@ -7,10 +7,10 @@ Everything runs on the calling thread. The cache has no lock; it relies on singl
 
 from __future__ import annotations
 
-from rayrdma.actors.replicated.caller.sessions.placement_dialers import RelocatingDialer
-from rayrdma.actors.replicated.caller.sessions.session_pool import SessionPool
-from rayrdma.actors.replicated.common.fork_hooks import forks
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
+from rayrdma.framework.caller.sessions.placement_dialers import RelocatingDialer
+from rayrdma.framework.caller.sessions.session_pool import SessionPool
+from rayrdma.framework.common.fork_hooks import forks
+from rayrdma.framework.node.log_directory import LogDirectory
 from rayrdma.process_state import per_process
 
 MAX_CACHED_SESSION_POOLS = 256

@@ -12,10 +12,10 @@ import os
 import ray
 from ray.exceptions import RayError
 
-from rayrdma.actors.ray_support.ray_private import owns_cluster
-from rayrdma.actors.replicated.caller.refs.ray_actors import gateways_of
+from rayrdma.framework.caller.refs.ray_actors import gateways_of
 from rayrdma.model.errors import RayrdmaError
 from rayrdma.process_state import per_process
+from rayrdma.system.ray_support.ray_private import owns_cluster
 
 EXIT_SNAPSHOT_TIMEOUT_S = 10.0
 

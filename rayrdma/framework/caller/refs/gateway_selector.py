@@ -15,14 +15,14 @@ from typing import Any, NamedTuple
 import ray
 from ray.exceptions import ActorUnschedulableError, RayActorError, RayError
 
-from rayrdma.actors.process.omega import is_process_running, pid_namespace
-from rayrdma.actors.ray_support.head import get, head
-from rayrdma.actors.ray_support.nodes import NAMESPACE, connection, this_node_id
-from rayrdma.actors.replicated.caller.refs.ray_actors import gateways_of
-from rayrdma.actors.replicated.node.errors import ActorStopped, DirectoryGone
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec, ManagerUnavailable, spec_from_response
-from rayrdma.steady_clock import monotonic
+from rayrdma.framework.caller.refs.ray_actors import gateways_of
+from rayrdma.framework.node.errors import ActorStopped, DirectoryGone
+from rayrdma.framework.node.log_directory import LogDirectory
+from rayrdma.framework.spec.actor_spec import ActorSpec, ManagerUnavailable, spec_from_response
+from rayrdma.system.process.omega import is_process_running, pid_namespace
+from rayrdma.system.ray_support.head import get, head
+from rayrdma.system.ray_support.nodes import NAMESPACE, connection, this_node_id
+from rayrdma.system.steady_clock import monotonic
 from rayrdma.version import FORMAT
 
 SINGLE_NODE_SELECTION_WINDOW_S, MULTI_NODE_SELECTION_WINDOW_S = 0.01, 1.0

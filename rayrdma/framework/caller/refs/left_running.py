@@ -9,10 +9,10 @@ from contextlib import suppress
 
 from ray.exceptions import RayError
 
-from rayrdma.actors.ray_support.nodes import actor_names, connection
-from rayrdma.actors.ray_support.ray_private import is_worker, owns_cluster
 from rayrdma.model.errors import RayrdmaError
 from rayrdma.process_state import per_process
+from rayrdma.system.ray_support.nodes import actor_names, connection
+from rayrdma.system.ray_support.ray_private import is_worker, owns_cluster
 
 MAX_LISTED_NAMES = 5
 

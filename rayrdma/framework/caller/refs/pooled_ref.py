@@ -18,25 +18,25 @@ import cloudpickle
 import msgspec
 from ray.exceptions import GetTimeoutError
 
-from rayrdma.actors.ray_support.head import head
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
-from rayrdma.actors.replicated.caller.refs.gateway_selector import GatewaySelector
-from rayrdma.actors.replicated.caller.sessions.blocking import result
-from rayrdma.actors.replicated.caller.sessions.session_pool import SessionPool
-from rayrdma.actors.replicated.common.fork_hooks import forks
-from rayrdma.actors.replicated.node.errors import ActorStopped
-from rayrdma.actors.replicated.persistence.pool_replay import is_stored
-from rayrdma.actors.replicated.spec.actor_spec import ActorSpec
-from rayrdma.actors.replicated.spec.lost_names import forget_name
-from rayrdma.actors.replicated.spec.status import Status
+from rayrdma.framework.caller.refs.actor_ref import ActorRef
+from rayrdma.framework.caller.refs.gateway_selector import GatewaySelector
+from rayrdma.framework.caller.sessions.blocking import result
+from rayrdma.framework.caller.sessions.session_pool import SessionPool
+from rayrdma.framework.common.fork_hooks import forks
+from rayrdma.framework.core.pools.member_table import NotHere
+from rayrdma.framework.core.pools.pool_machine import FIND_MEMBER, LIST_MEMBERS, LOCATE_MEMBER, STOP_MEMBER, MemberFacts
+from rayrdma.framework.core.serde.calls import pack, raised_in
+from rayrdma.framework.core.state_machine.context import forbid_call_in_method
+from rayrdma.framework.node.errors import ActorStopped
+from rayrdma.framework.persistence.pool_replay import is_stored
+from rayrdma.framework.spec.actor_spec import ActorSpec
+from rayrdma.framework.spec.lost_names import forget_name
+from rayrdma.framework.spec.status import Status
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.process_state import per_process_cache
-from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.pools.pool_machine import FIND_MEMBER, LIST_MEMBERS, LOCATE_MEMBER, STOP_MEMBER, MemberFacts
-from rayrdma.replication.serde.calls import pack, raised_in
-from rayrdma.replication.state_machine.context import forbid_call_in_method
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.ray_support.head import head
+from rayrdma.system.steady_clock import monotonic
 
 POOLED_ACTOR_ID_DIGITS = 16
 """The number of hexadecimal digits in the id of an actor that was created in a pool."""

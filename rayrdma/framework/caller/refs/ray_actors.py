@@ -8,10 +8,10 @@ from typing import Any
 import ray
 from ray.exceptions import RayError
 
-from rayrdma.actors.ray_support.nodes import actors_of
-from rayrdma.actors.replicated.caller.sessions.placement_dialers import GATEWAY_SUFFIX
-from rayrdma.actors.replicated.common.fork_hooks import forks
-from rayrdma.actors.replicated.outside.actors import end_children
+from rayrdma.framework.caller.sessions.placement_dialers import GATEWAY_SUFFIX
+from rayrdma.framework.common.fork_hooks import forks
+from rayrdma.framework.outside.actors import end_children
+from rayrdma.system.ray_support.nodes import actors_of
 
 SHUTDOWN_TIMEOUT_S = 5.0
 """How long an actor's Ray actors have to shut down cleanly. One that does not respond is presumably on a lost node."""

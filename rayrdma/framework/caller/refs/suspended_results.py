@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
-from rayrdma.actors.replicated.caller.sessions.blocking import result
-from rayrdma.actors.replicated.caller.sessions.suspended_calls import ResultCollector
-from rayrdma.actors.replicated.node.errors import ActorStopped, MajorityLost
+from rayrdma.framework.caller.refs.actor_ref import ActorRef
+from rayrdma.framework.caller.sessions.blocking import result
+from rayrdma.framework.caller.sessions.suspended_calls import ResultCollector
+from rayrdma.framework.core.consensus.interface import TICK
+from rayrdma.framework.core.coroutines.protocol import Tick
+from rayrdma.framework.node.errors import ActorStopped, MajorityLost
 from rayrdma.process_state import per_process
-from rayrdma.replication.consensus.interface import TICK
-from rayrdma.replication.coroutines.protocol import Tick
 
 _collectors: dict[tuple[asyncio.AbstractEventLoop, str], ResultCollector] = per_process(dict, reset_on_fork=True)
 """The collectors that have calls, by event loop and instance id."""

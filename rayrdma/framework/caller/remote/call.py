@@ -16,10 +16,10 @@ from typing import Any
 import ray
 from ray.exceptions import GetTimeoutError, RayError, RayTaskError
 
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
-from rayrdma.replication.serde.calls import error_in, make_portable, may_have_raised, traceback_in, unpack
-from rayrdma.replication.serde.tracebacks import HEADING, error_text, is_traceback, with_traceback
-from rayrdma.steady_clock import monotonic
+from rayrdma.framework.caller.refs.actor_ref import ActorRef
+from rayrdma.framework.core.serde.calls import error_in, make_portable, may_have_raised, traceback_in, unpack
+from rayrdma.framework.core.serde.tracebacks import HEADING, error_text, is_traceback, with_traceback
+from rayrdma.system.steady_clock import monotonic
 
 WAIT_SLICE_S = 0.1
 """The longest uninterrupted wait. Ray cancels a task by an exception that a thread notices only between waits."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ray.util.metrics import Histogram
 
-from rayrdma.actors.replicated.common.metric_labels import metric_label
+from rayrdma.framework.common.metric_labels import metric_label
 
 LATENCY_BUCKETS_S = [0.0001, 0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 1.0]
 """The upper bounds of the histogram's buckets."""

@@ -12,12 +12,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, TypeAlias
 
-from rayrdma.actors.replicated.caller.remote.call import DirectCall
-from rayrdma.actors.replicated.caller.remote.call_latency import call_latency
-from rayrdma.actors.replicated.caller.sessions.session_pool import SessionPool
-from rayrdma.actors.replicated.spec.actor_spec import Storage
-from rayrdma.steady_clock import monotonic
-from rayrdma.storage.paths import is_bucket
+from rayrdma.framework.caller.remote.call import DirectCall
+from rayrdma.framework.caller.remote.call_latency import call_latency
+from rayrdma.framework.caller.sessions.session_pool import SessionPool
+from rayrdma.framework.spec.actor_spec import Storage
+from rayrdma.framework.storage.paths import is_bucket
+from rayrdma.system.steady_clock import monotonic
 
 MIN_WINDOW, MAX_WINDOW = 4, 1024
 """The bounds on the number of calls in flight. Those calls delay other callers, and the log keeps their results."""

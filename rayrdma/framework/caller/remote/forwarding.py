@@ -17,14 +17,14 @@ from ray.exceptions import RayError, RayTaskError, TaskCancelledError
 from ray.util.client import ray as ray_client
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from rayrdma.actors.ray_support import ray_private
-from rayrdma.actors.ray_support.nodes import this_node_id
-from rayrdma.actors.replicated.caller.remote.call import DirectCall, item_of, wait_for, wait_for_any
-from rayrdma.actors.replicated.caller.remote.relay_actor import ResultRelayActor
-from rayrdma.actors.replicated.caller.remote.sender import sender
-from rayrdma.actors.replicated.common.fork_hooks import forks
+from rayrdma.framework.caller.remote.call import DirectCall, item_of, wait_for, wait_for_any
+from rayrdma.framework.caller.remote.relay_actor import ResultRelayActor
+from rayrdma.framework.caller.remote.sender import sender
+from rayrdma.framework.common.fork_hooks import forks
+from rayrdma.framework.core.serde.calls import pack_exception
 from rayrdma.process_state import per_process
-from rayrdma.replication.serde.calls import pack_exception
+from rayrdma.system.ray_support import ray_private
+from rayrdma.system.ray_support.nodes import this_node_id
 
 GRACE_S = 0.005
 """How long to wait for an unfinished call before using the relay, whose process may have to be started."""

@@ -18,27 +18,27 @@ from typing import Any, TypeAlias
 
 import ray
 
-from rayrdma.actors.ray_support.ray_private import current_task_id
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
-from rayrdma.actors.replicated.caller.remote.call import DirectCall, wait_for
-from rayrdma.actors.replicated.caller.remote.channel import MIN_WINDOW, Channel
-from rayrdma.actors.replicated.caller.remote.sender import sender
-from rayrdma.actors.replicated.caller.remote.worker_exit import idle_guard
-from rayrdma.actors.replicated.caller.sessions.blocking import result
-from rayrdma.actors.replicated.caller.sessions.object_arguments import (
+from rayrdma.framework.caller.refs.actor_ref import ActorRef
+from rayrdma.framework.caller.remote.call import DirectCall, wait_for
+from rayrdma.framework.caller.remote.channel import MIN_WINDOW, Channel
+from rayrdma.framework.caller.remote.sender import sender
+from rayrdma.framework.caller.remote.worker_exit import idle_guard
+from rayrdma.framework.caller.sessions.blocking import result
+from rayrdma.framework.caller.sessions.object_arguments import (
     await_values,
     has_object_refs,
     object_refs_in,
     with_nested_values_async,
     with_values,
 )
-from rayrdma.actors.replicated.common.fork_hooks import forks
-from rayrdma.actors.replicated.common.threads import in_new_thread
-from rayrdma.replication.coroutines.protocol import CallCancelled, CallSuspended
-from rayrdma.replication.coroutines.scheduler import TOO_MANY_CALLS
-from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.serde.calls import may_have_raised, raised_in
-from rayrdma.replication.serde.values import dump, load
+from rayrdma.framework.common.fork_hooks import forks
+from rayrdma.framework.common.threads import in_new_thread
+from rayrdma.framework.core.coroutines.protocol import CallCancelled, CallSuspended
+from rayrdma.framework.core.coroutines.scheduler import TOO_MANY_CALLS
+from rayrdma.framework.core.pools.member_table import NotHere
+from rayrdma.framework.core.serde.calls import may_have_raised, raised_in
+from rayrdma.framework.core.serde.values import dump, load
+from rayrdma.system.ray_support.ray_private import current_task_id
 
 MAX_BACKLOG_BYTES, MIN_PARKED_BYTES = 1 << 28, 1 << 17
 """While the unanswered calls of a process have more bytes of arguments than the first limit, arguments larger than the

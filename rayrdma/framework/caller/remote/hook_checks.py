@@ -12,12 +12,12 @@ from typing import Any, cast
 
 import ray
 
-from rayrdma.actors.ray_support import ray_private
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
-from rayrdma.actors.replicated.caller.remote.call import DirectCall
-from rayrdma.actors.replicated.caller.remote.object_ref import DirectObjectRef
+from rayrdma.framework.caller.refs.actor_ref import ActorRef
+from rayrdma.framework.caller.remote.call import DirectCall
+from rayrdma.framework.caller.remote.object_ref import DirectObjectRef
+from rayrdma.framework.core.serde.values import dump
 from rayrdma.lazy_annotations import signature_of
-from rayrdma.replication.serde.values import dump
+from rayrdma.system.ray_support import ray_private
 
 FLATTEN_ARGS = "ray._common.signature.flatten_args"
 PROBE_RESULT = "the result of the self-test"

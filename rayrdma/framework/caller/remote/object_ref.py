@@ -18,11 +18,11 @@ from typing import Any
 import ray
 from ray.exceptions import RayError
 
-from rayrdma.actors.replicated.caller.remote.call import DirectCall
-from rayrdma.actors.replicated.caller.remote.forwarding import forwarder
-from rayrdma.actors.replicated.common.fork_hooks import forks
-from rayrdma.actors.replicated.common.loop_inbox import LoopInbox
-from rayrdma.actors.replicated.outside.aliases import forwarded
+from rayrdma.framework.caller.remote.call import DirectCall
+from rayrdma.framework.caller.remote.forwarding import forwarder
+from rayrdma.framework.common.fork_hooks import forks
+from rayrdma.framework.common.loop_inbox import LoopInbox
+from rayrdma.framework.outside.aliases import forwarded
 from rayrdma.process_state import per_process
 
 MAX_INLINE_BYTES = 100 << 10

@@ -11,20 +11,20 @@ from typing import Any
 import ray
 from ray.util.client import ray as ray_client
 
-from rayrdma.actors.ray_support import ray_private
-from rayrdma.actors.replicated.caller.remote import waiting
-from rayrdma.actors.replicated.caller.remote.forwarding import forwarder
-from rayrdma.actors.replicated.caller.remote.hook_checks import FLATTEN_ARGS, check_hooks_fit, check_hooks_work
-from rayrdma.actors.replicated.caller.remote.object_ref import (
+from rayrdma.framework.caller.remote import waiting
+from rayrdma.framework.caller.remote.forwarding import forwarder
+from rayrdma.framework.caller.remote.hook_checks import FLATTEN_ARGS, check_hooks_fit, check_hooks_work
+from rayrdma.framework.caller.remote.object_ref import (
     DirectObjectRef,
     forget_real_refs,
     real_ref,
     task_argument,
 )
-from rayrdma.actors.replicated.caller.remote.sender import sender
-from rayrdma.actors.replicated.caller.remote.worker_exit import delay_exit
-from rayrdma.actors.replicated.common.background_failures import describe
-from rayrdma.actors.replicated.outside.aliases import forwarded
+from rayrdma.framework.caller.remote.sender import sender
+from rayrdma.framework.caller.remote.worker_exit import delay_exit
+from rayrdma.framework.common.background_failures import describe
+from rayrdma.framework.outside.aliases import forwarded
+from rayrdma.system.ray_support import ray_private
 
 SWITCH = "RAYRDMA_DIRECT_REMOTE"
 """The environment variable that turns the hooks off if it is 0."""

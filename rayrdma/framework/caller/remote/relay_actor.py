@@ -13,10 +13,10 @@ from typing import Any
 
 import ray
 
-from rayrdma.actors.replicated.caller.remote.call import item_of
-from rayrdma.actors.replicated.common.ray_tasks import ray_method
-from rayrdma.replication.consensus.sessions import AskAgain
-from rayrdma.replication.serde.calls import error_in, make_portable, unpack
+from rayrdma.framework.caller.remote.call import item_of
+from rayrdma.framework.common.ray_tasks import ray_method
+from rayrdma.framework.core.consensus.sessions import AskAgain
+from rayrdma.framework.core.serde.calls import error_in, make_portable, unpack
 
 MAX_TAKES = 20_000
 """How many results a relay waits for at once. Further calls of `ResultRelay.take` queue behind those."""

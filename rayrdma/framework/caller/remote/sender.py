@@ -15,19 +15,19 @@ from typing import Any
 
 from ray.exceptions import TaskCancelledError
 
-from rayrdma.actors.ray_support.ray_private import is_worker, without_core_worker
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
-from rayrdma.actors.replicated.caller.refs.suspended_results import collect_result, submit_tick
-from rayrdma.actors.replicated.caller.remote.call import DirectCall
-from rayrdma.actors.replicated.caller.remote.channel import Channel
-from rayrdma.actors.replicated.caller.sessions.suspended_calls import cancellation
-from rayrdma.actors.replicated.common.loop_thread import LoopThread
-from rayrdma.actors.replicated.common.threads import prepare_for_shutdown
-from rayrdma.actors.replicated.node.errors import ActorStopped
+from rayrdma.framework.caller.refs.actor_ref import ActorRef
+from rayrdma.framework.caller.refs.suspended_results import collect_result, submit_tick
+from rayrdma.framework.caller.remote.call import DirectCall
+from rayrdma.framework.caller.remote.channel import Channel
+from rayrdma.framework.caller.sessions.suspended_calls import cancellation
+from rayrdma.framework.common.loop_thread import LoopThread
+from rayrdma.framework.common.threads import prepare_for_shutdown
+from rayrdma.framework.core.coroutines.protocol import CallCancelled
+from rayrdma.framework.core.serde.calls import raised_in, unpack
+from rayrdma.framework.node.errors import ActorStopped
 from rayrdma.process_state import per_process
-from rayrdma.replication.coroutines.protocol import CallCancelled
-from rayrdma.replication.serde.calls import raised_in, unpack
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.ray_support.ray_private import is_worker, without_core_worker
+from rayrdma.system.steady_clock import monotonic
 
 EXIT_TIMEOUT_S, UNSENT_EXIT_TIMEOUT_S, EXIT_POLL_S = 2.0, 10.0, 0.002
 """How long a driver that disconnects from Ray waits for the next response: if it has sent all calls, and if not."""

@@ -13,13 +13,13 @@ from typing import Any
 import ray
 from ray.exceptions import GetTimeoutError
 
-from rayrdma.actors.ray_support import ray_private
-from rayrdma.actors.replicated.caller.remote.call import WAIT_SLICE_S, DirectCall, wait_for_any
-from rayrdma.actors.replicated.caller.remote.object_ref import DirectObjectRef, real_ref
-from rayrdma.actors.replicated.caller.remote.sender import sender
-from rayrdma.actors.replicated.common.fork_hooks import forks
+from rayrdma.framework.caller.remote.call import WAIT_SLICE_S, DirectCall, wait_for_any
+from rayrdma.framework.caller.remote.object_ref import DirectObjectRef, real_ref
+from rayrdma.framework.caller.remote.sender import sender
+from rayrdma.framework.common.fork_hooks import forks
 from rayrdma.model.errors import UsageError
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.ray_support import ray_private
+from rayrdma.system.steady_clock import monotonic
 
 MIN_POLL_S, MAX_POLL_S = 0.0002, 0.005
 """The bounds on the interval at which ``ray.wait`` checks the real references of a mixed list."""

@@ -14,11 +14,11 @@ from typing import Any
 import ray
 from ray.util.client import ray as ray_client
 
-from rayrdma.actors.ray_support import ray_private
-from rayrdma.actors.replicated.caller.remote.call import DirectCall
-from rayrdma.actors.replicated.caller.remote.forwarding import forwarder
-from rayrdma.actors.replicated.caller.remote.ray_hooks import disconnect
-from rayrdma.actors.replicated.caller.remote.sender import sender
+from rayrdma.framework.caller.remote.call import DirectCall
+from rayrdma.framework.caller.remote.forwarding import forwarder
+from rayrdma.framework.caller.remote.ray_hooks import disconnect
+from rayrdma.framework.caller.remote.sender import sender
+from rayrdma.system.ray_support import ray_private
 
 logger = logging.getLogger(__name__)
 

@@ -11,10 +11,10 @@ from typing import Any
 
 import ray
 
-from rayrdma.actors.ray_support.ray_private import is_worker, is_worker_exiting
-from rayrdma.actors.replicated.caller.remote.forwarding import forwarder
-from rayrdma.actors.replicated.caller.remote.sender import sender
+from rayrdma.framework.caller.remote.forwarding import forwarder
+from rayrdma.framework.caller.remote.sender import sender
 from rayrdma.process_state import per_process
+from rayrdma.system.ray_support.ray_private import is_worker, is_worker_exiting
 
 CHECK_INTERVAL_S = 0.2
 """Ray stops a surplus worker once that has been idle for a second."""

@@ -10,9 +10,9 @@ from __future__ import annotations
 import os
 from weakref import WeakValueDictionary
 
+from rayrdma.framework.core.client.session import AbandonedCommands, with_pending
 from rayrdma.process_state import per_process
-from rayrdma.replication.client.session import AbandonedCommands, with_pending
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.steady_clock import monotonic
 
 _by_log: WeakValueDictionary[str, AbandonedCommands] = per_process(WeakValueDictionary)
 

@@ -14,16 +14,16 @@ from functools import partial
 from itertools import count
 from typing import Any
 
-from rayrdma.actors.replicated.caller.sessions.connections import Connections, decode_reply, is_lost, new_nonce
-from rayrdma.actors.replicated.common.threads import exit_as_error
-from rayrdma.actors.replicated.node.dialing import Connection, Dialer
+from rayrdma.framework.caller.sessions.connections import Connections, decode_reply, is_lost, new_nonce
+from rayrdma.framework.common.threads import exit_as_error
+from rayrdma.framework.core.client.pipeline import Call, Pipeline
+from rayrdma.framework.core.client.session import AbandonedCommands, Session
+from rayrdma.framework.core.consensus.entries import Command
+from rayrdma.framework.core.consensus.serving import ReadCall, Redirect
+from rayrdma.framework.core.consensus.waits import WaitCall
+from rayrdma.framework.node.dialing import Connection, Dialer
 from rayrdma.model.cached import cached_property
-from rayrdma.replication.client.pipeline import Call, Pipeline
-from rayrdma.replication.client.session import AbandonedCommands, Session
-from rayrdma.replication.consensus.entries import Command
-from rayrdma.replication.consensus.serving import ReadCall, Redirect
-from rayrdma.replication.consensus.waits import WaitCall
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.steady_clock import monotonic
 
 MIN_TICK_S, MIN_LONG_POLL_TICK_S = 0.005, 0.2
 """The minimum interval between checks for a timeout or a dead replica. A loop may have thousands of long polls."""

@@ -18,21 +18,21 @@ from typing import Any, NamedTuple, Protocol
 
 from ray.exceptions import GetTimeoutError
 
-from rayrdma.actors.replicated.caller.sessions.connections import Connections, decode_reply, is_lost, new_nonce
-from rayrdma.actors.replicated.common.spin import BusyWait
-from rayrdma.actors.replicated.node.dialing import Connection, Dialer
+from rayrdma.framework.caller.sessions.connections import Connections, decode_reply, is_lost, new_nonce
+from rayrdma.framework.common.spin import BusyWait
+from rayrdma.framework.core.client.failover import MIN_LIVENESS_CHECK_S, Request
+from rayrdma.framework.core.client.pipeline import Call, Pipeline
+from rayrdma.framework.core.client.session import AbandonedCommands, Session
+from rayrdma.framework.core.consensus.entries import Command
+from rayrdma.framework.core.consensus.serving import ClientRequest, ReadCall, Redirect, Response
+from rayrdma.framework.core.consensus.sessions import AskAgain, RequestRefused, UnknownSession
+from rayrdma.framework.core.consensus.waits import WaitCall
+from rayrdma.framework.core.serde.calls import unpack
+from rayrdma.framework.node.dialing import Connection, Dialer
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import RayrdmaError, UsageError
 from rayrdma.process_state import per_process
-from rayrdma.replication.client.failover import MIN_LIVENESS_CHECK_S, Request
-from rayrdma.replication.client.pipeline import Call, Pipeline
-from rayrdma.replication.client.session import AbandonedCommands, Session
-from rayrdma.replication.consensus.entries import Command
-from rayrdma.replication.consensus.serving import ClientRequest, ReadCall, Redirect, Response
-from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused, UnknownSession
-from rayrdma.replication.consensus.waits import WaitCall
-from rayrdma.replication.serde.calls import unpack
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.steady_clock import monotonic
 
 RESPONSE_SPIN_S = 0.0005
 """How long a thread spins for its response before it sleeps, if no other thread is waiting. This is long enough to

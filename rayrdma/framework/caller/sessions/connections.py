@@ -9,13 +9,13 @@ from functools import partial
 
 import msgspec
 
-from rayrdma.actors.process.omega import is_process_dead, is_process_running
-from rayrdma.actors.replicated.caller.sessions.tunnel_caller import TunnelCaller
-from rayrdma.actors.replicated.node.dialing import Connection, Dialer, LocalDialer
-from rayrdma.actors.replicated.node.markers import is_executing
-from rayrdma.replication.client.failover import Failover, Request
-from rayrdma.replication.consensus.serving import ReadCall, Redirect, Response
-from rayrdma.steady_clock import monotonic
+from rayrdma.framework.caller.sessions.tunnel_caller import TunnelCaller
+from rayrdma.framework.core.client.failover import Failover, Request
+from rayrdma.framework.core.consensus.serving import ReadCall, Redirect, Response
+from rayrdma.framework.node.dialing import Connection, Dialer, LocalDialer
+from rayrdma.framework.node.markers import is_executing
+from rayrdma.system.process.omega import is_process_dead, is_process_running
+from rayrdma.system.steady_clock import monotonic
 from rayrdma.transports.message_stream import Message, decode_message
 from rayrdma.transports.tcp import TcpCaller
 

@@ -12,10 +12,10 @@ from typing import Any
 
 from ray.exceptions import GetTimeoutError
 
-from rayrdma.actors.replicated.caller.sessions.blocking import LogClient
-from rayrdma.actors.replicated.caller.sessions.connections import new_nonce
-from rayrdma.replication.client.pipeline import Call, Pipeline
-from rayrdma.steady_clock import monotonic
+from rayrdma.framework.caller.sessions.blocking import LogClient
+from rayrdma.framework.caller.sessions.connections import new_nonce
+from rayrdma.framework.core.client.pipeline import Call, Pipeline
+from rayrdma.system.steady_clock import monotonic
 
 
 class GroupClient(LogClient):

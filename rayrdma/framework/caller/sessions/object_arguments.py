@@ -11,15 +11,15 @@ from typing import Any, TypeAlias
 import ray
 from ray.exceptions import GetTimeoutError, RayError, RayTaskError
 
-from rayrdma.actors.replicated.caller.sessions.abandoned_calls import seconds_until
-from rayrdma.actors.replicated.common.fork_hooks import forks
-from rayrdma.actors.replicated.common.ray_tasks import get_result
-from rayrdma.actors.replicated.common.threads import in_new_thread
-from rayrdma.actors.replicated.outside.answers import NotReady, fetch_answer
-from rayrdma.actors.replicated.outside.references import SLOW_FETCH_S
+from rayrdma.framework.caller.sessions.abandoned_calls import seconds_until
+from rayrdma.framework.common.fork_hooks import forks
+from rayrdma.framework.common.ray_tasks import get_result
+from rayrdma.framework.common.threads import in_new_thread
+from rayrdma.framework.core.serde.inputs import with_inputs
+from rayrdma.framework.core.serde.values import MSGPACK_TYPES
+from rayrdma.framework.outside.answers import NotReady, fetch_answer
+from rayrdma.framework.outside.references import SLOW_FETCH_S
 from rayrdma.process_state import per_process
-from rayrdma.replication.serde.inputs import with_inputs
-from rayrdma.replication.serde.values import MSGPACK_TYPES
 
 Arguments: TypeAlias = tuple[tuple[Any, ...], dict[str, Any]]
 _is_reference = partial(type.__instancecheck__, ray.ObjectRef)

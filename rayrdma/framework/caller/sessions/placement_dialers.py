@@ -14,17 +14,17 @@ from typing import Any
 import ray
 from ray.exceptions import ActorUnschedulableError, RayActorError, RayError
 
-from rayrdma.actors.ray_support.nodes import actors_of, connection
-from rayrdma.actors.ray_support.ray_private import actor_entry, is_worker_exiting
-from rayrdma.actors.ray_support.spread_record import has_spread
-from rayrdma.actors.replicated.caller.sessions.tunnel_caller import TunnelCaller
-from rayrdma.actors.replicated.common.fork_hooks import FORK_REMEDY, forks
-from rayrdma.actors.replicated.node.dialing import Connection, Dialer, LocalDialer, share_of
-from rayrdma.actors.replicated.node.errors import ActorStopped, DirectoryGone, MajorityLost
-from rayrdma.actors.replicated.node.log_directory import LogDirectory
-from rayrdma.actors.replicated.node.port_check import PORT_CONNECT_TIMEOUT_S, probe_address
-from rayrdma.actors.replicated.node.segments import MachineShares
-from rayrdma.steady_clock import monotonic
+from rayrdma.framework.caller.sessions.tunnel_caller import TunnelCaller
+from rayrdma.framework.common.fork_hooks import FORK_REMEDY, forks
+from rayrdma.framework.node.dialing import Connection, Dialer, LocalDialer, share_of
+from rayrdma.framework.node.errors import ActorStopped, DirectoryGone, MajorityLost
+from rayrdma.framework.node.log_directory import LogDirectory
+from rayrdma.framework.node.port_check import PORT_CONNECT_TIMEOUT_S, probe_address
+from rayrdma.framework.node.segments import MachineShares
+from rayrdma.system.ray_support.nodes import actors_of, connection
+from rayrdma.system.ray_support.ray_private import actor_entry, is_worker_exiting
+from rayrdma.system.ray_support.spread_record import has_spread
+from rayrdma.system.steady_clock import monotonic
 from rayrdma.transports.tcp import TcpCaller
 
 GATEWAY_SUFFIX = r"(/replica-\d+)?"

@@ -15,19 +15,19 @@ from weakref import WeakKeyDictionary
 import ray
 from ray.exceptions import GetTimeoutError, RayActorError, RayTaskError
 
-from rayrdma.actors.ray_support.head import head
-from rayrdma.actors.ray_support.nodes import NAMESPACE
-from rayrdma.actors.ray_support.ray_private import is_worker_exiting
-from rayrdma.actors.replicated.caller.sessions.abandoned_calls import abandoned_commands
-from rayrdma.actors.replicated.caller.sessions.async_session import AsyncSession
-from rayrdma.actors.replicated.caller.sessions.blocking import InProcessReplica
-from rayrdma.actors.replicated.caller.sessions.group_client import GroupClient
-from rayrdma.actors.replicated.common.fork_hooks import forks
-from rayrdma.actors.replicated.node.dialing import Dialer, LocalDialer
+from rayrdma.framework.caller.sessions.abandoned_calls import abandoned_commands
+from rayrdma.framework.caller.sessions.async_session import AsyncSession
+from rayrdma.framework.caller.sessions.blocking import InProcessReplica
+from rayrdma.framework.caller.sessions.group_client import GroupClient
+from rayrdma.framework.common.fork_hooks import forks
+from rayrdma.framework.core.client.session import AbandonedCommands
+from rayrdma.framework.core.consensus.waits import WaitCall
+from rayrdma.framework.node.dialing import Dialer, LocalDialer
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.blobs.blob import NewBlob, blob_in_heap
-from rayrdma.replication.client.session import AbandonedCommands
-from rayrdma.replication.consensus.waits import WaitCall
+from rayrdma.system.ray_support.head import head
+from rayrdma.system.ray_support.nodes import NAMESPACE
+from rayrdma.system.ray_support.ray_private import is_worker_exiting
+from rayrdma.transports.blobs.blob import NewBlob, blob_in_heap
 
 REPLICA_CHECK_TIMEOUT_S = 1.0
 """How long to wait for the actor's manager to report why no replica responds."""

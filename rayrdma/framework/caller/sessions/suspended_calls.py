@@ -1,6 +1,6 @@
 """Waits for the results of calls that are suspended in an actor, and cancels those whose caller gives up (rule W2).
 
-``replication/coroutines/protocol.py`` describes the requests. This module has no threads and no locks.
+``core/coroutines/protocol.py`` describes the requests. This module has no threads and no locks.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ from typing import Any
 
 from ray.exceptions import GetTimeoutError
 
-from rayrdma.actors.replicated.caller.sessions.blocking import result
-from rayrdma.replication.consensus.waits import WaitCall
-from rayrdma.replication.coroutines.protocol import CALLER_GAVE_UP, CallCancelled, Tick, results_poll
-from rayrdma.replication.serde.calls import raised_in, unpack
+from rayrdma.framework.caller.sessions.blocking import result
+from rayrdma.framework.core.consensus.waits import WaitCall
+from rayrdma.framework.core.coroutines.protocol import CALLER_GAVE_UP, CallCancelled, Tick, results_poll
+from rayrdma.framework.core.serde.calls import raised_in, unpack
 
 CANCEL_TIMEOUT_S = 1.0
 """How long a caller tries to cancel its call. Afterwards the leader does, because nobody polls for the result."""

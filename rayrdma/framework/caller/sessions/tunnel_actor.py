@@ -11,8 +11,8 @@ import asyncio
 
 import ray
 
-from rayrdma.actors.replicated.node.port_check import probe_address
-from rayrdma.steady_clock import monotonic
+from rayrdma.framework.node.port_check import probe_address
+from rayrdma.system.steady_clock import monotonic
 from rayrdma.transports.tcp import RECONNECT_INTERVAL_S, TcpCaller
 
 MAX_EXCHANGES = 100_000

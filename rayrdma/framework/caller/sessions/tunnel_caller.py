@@ -17,16 +17,16 @@ import ray
 from ray.exceptions import ActorUnschedulableError, RayActorError, RuntimeEnvSetupError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from rayrdma.actors.ray_support.head import head
-from rayrdma.actors.ray_support.nodes import connection
-from rayrdma.actors.ray_support.ray_private import is_worker_exiting
-from rayrdma.actors.replicated.caller.sessions.tunnel_actor import TunnelActor
-from rayrdma.actors.replicated.common.background_failures import describe
-from rayrdma.actors.replicated.common.fork_hooks import forks
-from rayrdma.actors.replicated.node.segments import MachineShare
+from rayrdma.framework.caller.sessions.tunnel_actor import TunnelActor
+from rayrdma.framework.common.background_failures import describe
+from rayrdma.framework.common.fork_hooks import forks
+from rayrdma.framework.node.segments import MachineShare
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.process_state import per_process
-from rayrdma.steady_clock import monotonic
+from rayrdma.system.ray_support.head import head
+from rayrdma.system.ray_support.nodes import connection
+from rayrdma.system.ray_support.ray_private import is_worker_exiting
+from rayrdma.system.steady_clock import monotonic
 from rayrdma.version import FORMAT
 
 TUNNEL_NAMESPACE = f"rayrdma-tunnels-{FORMAT}"

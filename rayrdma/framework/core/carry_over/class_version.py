@@ -13,11 +13,11 @@ from inspect import getattr_static
 from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple, TypeAlias
 
-from rayrdma.replication.coroutines.frames.code_index import with_nested
-from rayrdma.replication.coroutines.frames.definitions import is_library, module_of
-from rayrdma.replication.serde.definitions import decompose_definition, is_by_value, used_globals
-from rayrdma.replication.serde.digest import MARSHAL_TYPES, digest
-from rayrdma.replication.serde.paths import attributes_of
+from rayrdma.framework.core.coroutines.frames.code_index import with_nested
+from rayrdma.framework.core.coroutines.frames.definitions import is_library, module_of
+from rayrdma.framework.core.serde.definitions import decompose_definition, is_by_value, used_globals
+from rayrdma.framework.core.serde.digest import MARSHAL_TYPES, digest
+from rayrdma.framework.core.serde.paths import attributes_of
 
 _HOLDERS = property, staticmethod, classmethod, partial, MethodType, dict, list, tuple
 _DESCRIPTORS = cached_property, partialmethod, singledispatchmethod

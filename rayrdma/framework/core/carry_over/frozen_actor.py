@@ -15,20 +15,20 @@ from inspect import unwrap
 from types import CellType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple, TypeAlias
 
-from rayrdma.replication.carry_over.class_version import ClassVersion, module_name
-from rayrdma.replication.carry_over.successors import CarriedCode, base_named, definition_named, module_named
-from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.coroutines.frames import layout
-from rayrdma.replication.coroutines.frames.capture import WithLoop
-from rayrdma.replication.coroutines.frames.definitions import Definitions
-from rayrdma.replication.coroutines.frames.pickler import FramePickler
-from rayrdma.replication.serde.awaitables import AWAITABLE_TYPES, WithTasks, loading_into
-from rayrdma.replication.serde.collector import without_collections
-from rayrdma.replication.serde.conversion import MethodWriter, load_with_classes
-from rayrdma.replication.serde.definitions import is_importable
-from rayrdma.replication.serde.finalizers import create_disarmed
-from rayrdma.replication.serde.pickling import Reduced
-from rayrdma.replication.serde.state import state_pieces
+from rayrdma.framework.core.carry_over.class_version import ClassVersion, module_name
+from rayrdma.framework.core.carry_over.successors import CarriedCode, base_named, definition_named, module_named
+from rayrdma.framework.core.coroutines.event_loop.loop import ReplicatedLoop
+from rayrdma.framework.core.coroutines.frames import layout
+from rayrdma.framework.core.coroutines.frames.capture import WithLoop
+from rayrdma.framework.core.coroutines.frames.definitions import Definitions
+from rayrdma.framework.core.coroutines.frames.pickler import FramePickler
+from rayrdma.framework.core.serde.awaitables import AWAITABLE_TYPES, WithTasks, loading_into
+from rayrdma.framework.core.serde.collector import without_collections
+from rayrdma.framework.core.serde.conversion import MethodWriter, load_with_classes
+from rayrdma.framework.core.serde.definitions import is_importable
+from rayrdma.framework.core.serde.finalizers import create_disarmed
+from rayrdma.framework.core.serde.pickling import Reduced
+from rayrdma.framework.core.serde.state import state_pieces
 
 Resolver: TypeAlias = Callable[[ClassVersion], Any]
 _MUTABLE_TYPES = dict, list, set, deque, bytearray, *AWAITABLE_TYPES

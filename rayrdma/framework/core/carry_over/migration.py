@@ -10,15 +10,15 @@ from inspect import getattr_static
 from types import FunctionType, MethodType, ModuleType
 from typing import Any
 
+from rayrdma.framework.core.carry_over.class_version import ClassVersion
+from rayrdma.framework.core.carry_over.frozen_actor import Thawed
+from rayrdma.framework.core.serde.awaitables import LOOP_TYPES
+from rayrdma.framework.core.serde.conversion import check_migrated, refers_to
+from rayrdma.framework.core.serde.decimal_settings import keep_settings, kept_settings
+from rayrdma.framework.core.serde.definitions import is_by_value
+from rayrdma.framework.core.serde.digest import MARSHAL_TYPES, decompose_part
+from rayrdma.framework.core.serde.paths import attributes_of
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.carry_over.class_version import ClassVersion
-from rayrdma.replication.carry_over.frozen_actor import Thawed
-from rayrdma.replication.serde.awaitables import LOOP_TYPES
-from rayrdma.replication.serde.conversion import check_migrated, refers_to
-from rayrdma.replication.serde.decimal_settings import keep_settings, kept_settings
-from rayrdma.replication.serde.definitions import is_by_value
-from rayrdma.replication.serde.digest import MARSHAL_TYPES, decompose_part
-from rayrdma.replication.serde.paths import attributes_of
 
 _UNCOMPARED_TYPES = type, FunctionType, MethodType, ModuleType, Enum, *LOOP_TYPES
 _MISSING = object()

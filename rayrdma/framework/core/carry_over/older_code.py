@@ -8,8 +8,8 @@ from contextlib import _GeneratorContextManagerBase
 from types import CodeType, MethodType
 from typing import Any
 
-from rayrdma.replication.coroutines.frames import layout
-from rayrdma.replication.serde.tracebacks import OLDER_CODE_MARK
+from rayrdma.framework.core.coroutines.frames import layout
+from rayrdma.framework.core.serde.tracebacks import OLDER_CODE_MARK
 
 _WRAPPER_TYPE_NAMES = "coroutine_wrapper", "async_generator_asend", "async_generator_athrow"
 

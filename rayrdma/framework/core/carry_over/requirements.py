@@ -14,15 +14,15 @@ from itertools import pairwise
 from types import CellType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
-from rayrdma.replication.carry_over.class_version import ClassVersion, find_module
-from rayrdma.replication.carry_over.frozen_actor import FrozenActor, Thawed
-from rayrdma.replication.carry_over.signatures import broken_call
-from rayrdma.replication.carry_over.successors import CarriedCode, Removed, base_named, definition_named
-from rayrdma.replication.carry_over.used_names import Arguments, Start, Use, uses_after, variables_in
-from rayrdma.replication.coroutines.frames import layout
-from rayrdma.replication.coroutines.frames.set_order import variable_names
-from rayrdma.replication.serde.definitions import is_importable
-from rayrdma.replication.serde.paths import attributes_of
+from rayrdma.framework.core.carry_over.class_version import ClassVersion, find_module
+from rayrdma.framework.core.carry_over.frozen_actor import FrozenActor, Thawed
+from rayrdma.framework.core.carry_over.signatures import broken_call
+from rayrdma.framework.core.carry_over.successors import CarriedCode, Removed, base_named, definition_named
+from rayrdma.framework.core.carry_over.used_names import Arguments, Start, Use, uses_after, variables_in
+from rayrdma.framework.core.coroutines.frames import layout
+from rayrdma.framework.core.coroutines.frames.set_order import variable_names
+from rayrdma.framework.core.serde.definitions import is_importable
+from rayrdma.framework.core.serde.paths import attributes_of
 
 _MISSING = object()
 _BUILT_IN_NAMES = {name for kind in (dict, list, set, str) for name in dir(kind)}

@@ -8,8 +8,8 @@ from functools import partial
 from inspect import Parameter, Signature
 from typing import Any
 
+from rayrdma.framework.core.carry_over.used_names import Arguments
 from rayrdma.lazy_annotations import signature_of
-from rayrdma.replication.carry_over.used_names import Arguments
 
 _VARIADIC = Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD
 

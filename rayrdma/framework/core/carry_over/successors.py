@@ -6,11 +6,11 @@ from inspect import unwrap
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any
 
-from rayrdma.replication.carry_over.class_version import ClassVersion, Entry, find_module, meaning, module_name
-from rayrdma.replication.carry_over.older_code import marked, older_version, unmarked
-from rayrdma.replication.coroutines.frames.code_index import Definition, code_hash
-from rayrdma.replication.coroutines.frames.definitions import module_of
-from rayrdma.replication.serde.definitions import global_names, is_importable, used_globals
+from rayrdma.framework.core.carry_over.class_version import ClassVersion, Entry, find_module, meaning, module_name
+from rayrdma.framework.core.carry_over.older_code import marked, older_version, unmarked
+from rayrdma.framework.core.coroutines.frames.code_index import Definition, code_hash
+from rayrdma.framework.core.coroutines.frames.definitions import module_of
+from rayrdma.framework.core.serde.definitions import global_names, is_importable, used_globals
 
 
 class Removed(Exception):

@@ -10,7 +10,7 @@ from enum import Enum, auto
 from types import CodeType
 from typing import NamedTuple
 
-from rayrdma.replication.coroutines.frames.control_flow import reachable, successors_of
+from rayrdma.framework.core.coroutines.frames.control_flow import reachable, successors_of
 
 _ATTRIBUTE_LOADS = "LOAD_ATTR", "LOAD_METHOD"
 

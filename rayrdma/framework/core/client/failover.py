@@ -6,9 +6,9 @@ Resending is safe, because the log executes each (session, sequence number) at m
 
 from __future__ import annotations
 
-from rayrdma.replication.consensus.entries import Command, Configure, Open
-from rayrdma.replication.consensus.serving import CommandGroup, ReadCall
-from rayrdma.replication.consensus.waits import WaitCall
+from rayrdma.framework.core.consensus.entries import Command, Configure, Open
+from rayrdma.framework.core.consensus.serving import CommandGroup, ReadCall
+from rayrdma.framework.core.consensus.waits import WaitCall
 
 Request = Open | Command | Configure | ReadCall | WaitCall | CommandGroup
 

@@ -18,11 +18,10 @@ from typing import Any
 
 import msgspec
 
-from rayrdma.model.errors import UsageError
-from rayrdma.replication.client.failover import Failover, Request
-from rayrdma.replication.client.session import AbandonedCommands, Session, noop_for
-from rayrdma.replication.consensus.entries import Command, Open
-from rayrdma.replication.consensus.serving import (
+from rayrdma.framework.core.client.failover import Failover, Request
+from rayrdma.framework.core.client.session import AbandonedCommands, Session, noop_for
+from rayrdma.framework.core.consensus.entries import Command, Open
+from rayrdma.framework.core.consensus.serving import (
     ClientRequest,
     CommandGroup,
     GroupAnswers,
@@ -30,8 +29,9 @@ from rayrdma.replication.consensus.serving import (
     Redirect,
     Response,
 )
-from rayrdma.replication.consensus.sessions import AskAgain, Opened, RequestRefused
-from rayrdma.replication.consensus.waits import WaitCall
+from rayrdma.framework.core.consensus.sessions import AskAgain, Opened, RequestRefused
+from rayrdma.framework.core.consensus.waits import WaitCall
+from rayrdma.model.errors import UsageError
 
 MAX_GROUP_BYTES = 1 << 16
 """The size of arguments at which a `CommandGroup` takes no further command."""

@@ -11,9 +11,9 @@ from typing import Any
 
 import msgspec
 
+from rayrdma.framework.core.consensus.entries import Command
+from rayrdma.framework.core.consensus.sessions import NeverExecuted, RequestRefused, UnknownSession
 from rayrdma.process_state import per_process
-from rayrdma.replication.consensus.entries import Command
-from rayrdma.replication.consensus.sessions import NeverExecuted, RequestRefused, UnknownSession
 
 
 class Session:

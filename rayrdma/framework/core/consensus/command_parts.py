@@ -10,8 +10,8 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
+from rayrdma.framework.core.consensus.entries import Command, CommandPart
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.entries import Command, CommandPart
 
 _decode_call = msgspec.msgpack.Decoder(tuple[str, bytes]).decode
 

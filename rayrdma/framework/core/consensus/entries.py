@@ -19,7 +19,7 @@ import msgspec
 from rayrdma.model.errors import UsageError
 from rayrdma.model.permissions import everyone, exclusive_write_to_caller, exclusive_writer
 from rayrdma.model.regions import UNLIMITED_BYTES, Record, Region, Value
-from rayrdma.replication.blobs.records import record_decoder
+from rayrdma.transports.blobs.records import record_decoder
 
 LOG, NOTES = "log", "notes"
 CHUNK_FILE_NAME_BYTES = 128

@@ -11,8 +11,8 @@ from __future__ import annotations
 
 from collections import OrderedDict
 
-from rayrdma.replication.consensus.entries import Command
-from rayrdma.replication.consensus.sessions import NeverExecuted, UnknownSession
+from rayrdma.framework.core.consensus.entries import Command
+from rayrdma.framework.core.consensus.sessions import NeverExecuted, UnknownSession
 
 RETENTION_NS = 60 * 10**9
 """The minimum log time for which an expiry is remembered. A waiting caller resends its command every few seconds."""

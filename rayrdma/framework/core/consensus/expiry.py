@@ -13,10 +13,10 @@ from __future__ import annotations
 
 from typing import Any
 
+from rayrdma.framework.core.consensus.entries import UNCONDITIONAL, Expire
+from rayrdma.framework.core.consensus.log import Replica
+from rayrdma.framework.core.consensus.state import ReplicaState
 from rayrdma.model.tasks import Event
-from rayrdma.replication.consensus.entries import UNCONDITIONAL, Expire
-from rayrdma.replication.consensus.log import Replica
-from rayrdma.replication.consensus.state import ReplicaState
 
 CHECK_TTL = "check the ttl"
 """A read whose argument is the ttl. It returns 0 if the actor has expired, or else the seconds until the next check."""

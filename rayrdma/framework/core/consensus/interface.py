@@ -8,11 +8,11 @@ from typing import Protocol, TypeAlias
 from msgspec import field
 from msgspec.structs import force_setattr
 
+from rayrdma.framework.core.consensus.entries import StepInputs
+from rayrdma.framework.core.consensus.outages import Outages, downtime_ns
+from rayrdma.framework.earlier.formats import UNNUMBERED, command_format
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import Record
-from rayrdma.replication.consensus.entries import StepInputs
-from rayrdma.replication.consensus.formats import UNNUMBERED, command_format
-from rayrdma.replication.consensus.outages import Outages, downtime_ns
 from rayrdma.version import FORMAT
 
 # The next six strings are method names in stored logs, so they must never change.

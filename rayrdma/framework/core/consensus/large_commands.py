@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from rayrdma.framework.core.consensus.carrier import ARGUMENTS
+from rayrdma.framework.core.consensus.entries import LOG, Command, Request
+from rayrdma.framework.core.consensus.interface import REFUSE
+from rayrdma.framework.core.consensus.sessions import replaced
+from rayrdma.framework.core.consensus.state import ReplicaState
+from rayrdma.framework.core.serde.calls import pack, pack_exception
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.blobs.blob import blob_in_heap
-from rayrdma.replication.blobs.bundle import is_bundle, moved_into
-from rayrdma.replication.consensus.carrier import ARGUMENTS
-from rayrdma.replication.consensus.entries import LOG, Command, Request
-from rayrdma.replication.consensus.interface import REFUSE
-from rayrdma.replication.consensus.sessions import replaced
-from rayrdma.replication.consensus.state import ReplicaState
-from rayrdma.replication.serde.calls import pack, pack_exception
+from rayrdma.transports.blobs.blob import blob_in_heap
+from rayrdma.transports.blobs.bundle import is_bundle, moved_into
 
 
 async def distribute_arguments(state: ReplicaState, memories: Sequence[int], slot: int, command: Command) -> Command:

@@ -3,7 +3,7 @@
 Each memory holds a copy of the log in a ring of slots, and only one process at a time has permission to write it. A new
 leader revokes the old leader's permission, so an acknowledged write proves that the writer had not been deposed on that
 memory. To *join* a memory is to take that permission, write a *promise* (the leader's term number) and read the log.
-The invariants L1 to L12 are listed in `rayrdma.replication.consensus.log`.
+The invariants L1 to L12 are listed in `rayrdma.framework.core.consensus.log`.
 
 Durations are in milliseconds. The simulator counts one message delay as one millisecond. A *depth* is the number of
 message delays on the longest causal chain so far, and is only used to report latency in traces.
@@ -16,13 +16,7 @@ from enum import Enum, auto
 from functools import partial
 from typing import Any
 
-from rayrdma.model.operations import OPERATION_DELAYS
-from rayrdma.model.outcomes import ACK, NAK, Outcome
-from rayrdma.model.permissions import exclusive_writer
-from rayrdma.model.quorums import majority
-from rayrdma.model.tasks import Completion, Event, Signal
-from rayrdma.replication.blobs.bundle import Bundle, by_name, is_bundle, lacks_blobs
-from rayrdma.replication.consensus.entries import (
+from rayrdma.framework.core.consensus.entries import (
     LOG,
     NOTES,
     NOTES_PER_PROCESS,
@@ -32,12 +26,18 @@ from rayrdma.replication.consensus.entries import (
     Request,
     read_batch,
 )
-from rayrdma.replication.consensus.large_commands import distribute_arguments, release_entries, release_unlogged
-from rayrdma.replication.consensus.reads import PendingReads
-from rayrdma.replication.consensus.requests import RequestQueue, ResultCallback
-from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused
-from rayrdma.replication.consensus.state import ReplicaState
-from rayrdma.replication.consensus.succession import take_over_at_once, wait_for_other_snapshot
+from rayrdma.framework.core.consensus.large_commands import distribute_arguments, release_entries, release_unlogged
+from rayrdma.framework.core.consensus.reads import PendingReads
+from rayrdma.framework.core.consensus.requests import RequestQueue, ResultCallback
+from rayrdma.framework.core.consensus.sessions import AskAgain, RequestRefused
+from rayrdma.framework.core.consensus.state import ReplicaState
+from rayrdma.framework.core.consensus.succession import take_over_at_once, wait_for_other_snapshot
+from rayrdma.model.operations import OPERATION_DELAYS
+from rayrdma.model.outcomes import ACK, NAK, Outcome
+from rayrdma.model.permissions import exclusive_writer
+from rayrdma.model.quorums import majority
+from rayrdma.model.tasks import Completion, Event, Signal
+from rayrdma.transports.blobs.bundle import Bundle, by_name, is_bundle, lacks_blobs
 
 FIRST_TERM_NUMBER = 1
 """The number of process 0's first term, which is the only term that starts without a takeover."""

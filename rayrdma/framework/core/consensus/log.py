@@ -39,12 +39,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import Any
 
-from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.model.process import COUNTS_PER_INCARNATION, Process
-from rayrdma.model.regions import UNLIMITED_BYTES
-from rayrdma.replication.blobs.bundle import is_bundle
-from rayrdma.replication.consensus.carrier import Carrier
-from rayrdma.replication.consensus.entries import (
+from rayrdma.framework.core.consensus.carrier import Carrier
+from rayrdma.framework.core.consensus.entries import (
     FIRST_LEADER,
     LOG,
     NOTES,
@@ -55,17 +51,21 @@ from rayrdma.replication.consensus.entries import (
     MemorySet,
     read_batch,
 )
-from rayrdma.replication.consensus.interface import StateMachine
-from rayrdma.replication.consensus.leader import FIRST_TERM_NUMBER, Leader
-from rayrdma.replication.consensus.log_clock import LogClock
-from rayrdma.replication.consensus.own_commands import propose_own_commands
-from rayrdma.replication.consensus.reads import read_slot_from_majority
-from rayrdma.replication.consensus.renewal import renew_snapshots
-from rayrdma.replication.consensus.requests import RequestQueue, ResultCallback, Submission, discard_result
-from rayrdma.replication.consensus.sessions import AskAgain, Sessions
-from rayrdma.replication.consensus.snapshots import Snapshots
-from rayrdma.replication.consensus.state import DivergenceCallback, ReplicaState, SessionsFactory
-from rayrdma.replication.consensus.succession import wait_for_other_snapshot
+from rayrdma.framework.core.consensus.interface import StateMachine
+from rayrdma.framework.core.consensus.leader import FIRST_TERM_NUMBER, Leader
+from rayrdma.framework.core.consensus.log_clock import LogClock
+from rayrdma.framework.core.consensus.own_commands import propose_own_commands
+from rayrdma.framework.core.consensus.reads import read_slot_from_majority
+from rayrdma.framework.core.consensus.renewal import renew_snapshots
+from rayrdma.framework.core.consensus.requests import RequestQueue, ResultCallback, Submission, discard_result
+from rayrdma.framework.core.consensus.sessions import AskAgain, Sessions
+from rayrdma.framework.core.consensus.snapshots import Snapshots
+from rayrdma.framework.core.consensus.state import DivergenceCallback, ReplicaState, SessionsFactory
+from rayrdma.framework.core.consensus.succession import wait_for_other_snapshot
+from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.model.process import COUNTS_PER_INCARNATION, Process
+from rayrdma.model.regions import UNLIMITED_BYTES
+from rayrdma.transports.blobs.bundle import is_bundle
 
 OPENING_POLL_MS = 1.0
 """How often a new leader that serves no client yet checks whether it may."""

@@ -5,10 +5,10 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 
+from rayrdma.framework.core.consensus.entries import Command
+from rayrdma.framework.core.consensus.leader import Leader
+from rayrdma.framework.core.consensus.requests import ResultCallback, discard_result
 from rayrdma.model.tasks import Signal
-from rayrdma.replication.consensus.entries import Command
-from rayrdma.replication.consensus.leader import Leader
-from rayrdma.replication.consensus.requests import ResultCallback, discard_result
 
 UPGRADE_POLL_MS = 20.0
 """How often an active leader checks whether an upgrade has given its sessions such commands."""

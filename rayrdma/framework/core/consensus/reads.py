@@ -12,10 +12,10 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Sequence
 
+from rayrdma.framework.core.consensus.entries import LOG, Entry, LogShape
 from rayrdma.model.process import Process
 from rayrdma.model.quorums import majority
 from rayrdma.model.tasks import Event
-from rayrdma.replication.consensus.entries import LOG, Entry, LogShape
 
 
 class PendingReads:

@@ -12,13 +12,13 @@ from __future__ import annotations
 
 from functools import partial
 
+from rayrdma.framework.core.consensus.entries import snapshot_region
+from rayrdma.framework.core.consensus.interface import BackgroundCall
+from rayrdma.framework.core.consensus.snapshots import Draft
+from rayrdma.framework.core.consensus.state import ReplicaState
+from rayrdma.framework.core.consensus.succession import COPY_BYTES_PER_MS, take_over
 from rayrdma.model.quorums import majority
 from rayrdma.model.tasks import Event
-from rayrdma.replication.consensus.entries import snapshot_region
-from rayrdma.replication.consensus.interface import BackgroundCall
-from rayrdma.replication.consensus.snapshots import Draft
-from rayrdma.replication.consensus.state import ReplicaState
-from rayrdma.replication.consensus.succession import COPY_BYTES_PER_MS, take_over
 
 POLL_INTERVAL_MS = 5.0
 """The pause between two checks of the background call."""

@@ -6,11 +6,8 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
-from rayrdma.model.regions import ENCODE
-from rayrdma.replication.blobs.bundle import is_bundle
-from rayrdma.replication.blobs.records import encode_record
-from rayrdma.replication.consensus.command_parts import split_command
-from rayrdma.replication.consensus.entries import (
+from rayrdma.framework.core.consensus.command_parts import split_command
+from rayrdma.framework.core.consensus.entries import (
     Audit,
     Command,
     CommandPart,
@@ -21,7 +18,10 @@ from rayrdma.replication.consensus.entries import (
     Open,
     Request,
 )
-from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused, replaced
+from rayrdma.framework.core.consensus.sessions import AskAgain, RequestRefused, replaced
+from rayrdma.model.regions import ENCODE
+from rayrdma.transports.blobs.bundle import is_bundle
+from rayrdma.transports.blobs.records import encode_record
 
 Submission = Open | Command | Configure | Expire | Audit
 """The requests that can be queued. The leader derives the other kinds from them."""

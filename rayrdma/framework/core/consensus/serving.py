@@ -9,13 +9,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, TypeAlias
 
-from rayrdma.model.process import Process
-from rayrdma.model.regions import Record
-from rayrdma.replication.consensus.entries import Command, Configure, MemorySet, Open
-from rayrdma.replication.consensus.expiry import CHECK_TTL, EXPIRE_NOW, check_ttl, expire
-from rayrdma.replication.consensus.log import Replica
-from rayrdma.replication.consensus.requests import discard_result
-from rayrdma.replication.consensus.sessions import (
+from rayrdma.framework.core.consensus.entries import Command, Configure, MemorySet, Open
+from rayrdma.framework.core.consensus.expiry import CHECK_TTL, EXPIRE_NOW, check_ttl, expire
+from rayrdma.framework.core.consensus.log import Replica
+from rayrdma.framework.core.consensus.requests import discard_result
+from rayrdma.framework.core.consensus.sessions import (
     AskAgain,
     Forgotten,
     NeverExecuted,
@@ -23,8 +21,10 @@ from rayrdma.replication.consensus.sessions import (
     RequestRefused,
     UnknownSession,
 )
-from rayrdma.replication.consensus.waits import BlockingReads, WaitCall
-from rayrdma.replication.serde.values import dump, load
+from rayrdma.framework.core.consensus.waits import BlockingReads, WaitCall
+from rayrdma.framework.core.serde.values import dump, load
+from rayrdma.model.process import Process
+from rayrdma.model.regions import Record
 
 READ_AGAIN = "read again"
 """The trace note that a replica records if the log moved to other memories during a read, which had to be repeated."""

@@ -3,7 +3,7 @@
 Sessions change only through the log, so they are identical on all replicas, and they are part of every snapshot.
 A client must retry a command with the same session id and sequence number, at any replica, until it gets a result.
 
-`Sessions` itself applies a batch after it is decided. Replicated actors use `rayrdma.replication.executor` instead, a
+`Sessions` itself applies a batch after it is decided. Replicated actors use `core.executor` instead, a
 subclass with which the leader executes a batch before it proposes it.
 """
 
@@ -19,12 +19,8 @@ from typing import Any
 import msgspec
 from msgspec.structs import astuple
 
-from rayrdma.model.regions import ENCODE, UNLIMITED_BYTES, Pieces, Record, Value
-from rayrdma.replication.blobs.blob import NewBlob
-from rayrdma.replication.blobs.bundle import Bundle
-from rayrdma.replication.blobs.records import encode_record, record_decoder
-from rayrdma.replication.consensus.command_parts import join_parts
-from rayrdma.replication.consensus.entries import (
+from rayrdma.framework.core.consensus.command_parts import join_parts
+from rayrdma.framework.core.consensus.entries import (
     UNCONDITIONAL,
     Audit,
     Batch,
@@ -37,8 +33,7 @@ from rayrdma.replication.consensus.entries import (
     Request,
     Upgraded,
 )
-from rayrdma.replication.consensus.formats import KEY_SUFFIX
-from rayrdma.replication.consensus.interface import (
+from rayrdma.framework.core.consensus.interface import (
     READ_MOMENT,
     REFUSE,
     UPGRADE,
@@ -46,8 +41,13 @@ from rayrdma.replication.consensus.interface import (
     Moment,
     StateMachine,
 )
-from rayrdma.replication.consensus.invariants import InvariantBroken
-from rayrdma.replication.consensus.outages import Outages, with_outage
+from rayrdma.framework.core.consensus.invariants import InvariantBroken
+from rayrdma.framework.core.consensus.outages import Outages, with_outage
+from rayrdma.framework.earlier.formats import KEY_SUFFIX
+from rayrdma.model.regions import ENCODE, UNLIMITED_BYTES, Pieces, Record, Value
+from rayrdma.transports.blobs.blob import NewBlob
+from rayrdma.transports.blobs.bundle import Bundle
+from rayrdma.transports.blobs.records import encode_record, record_decoder
 from rayrdma.version import FORMAT
 
 POSITIONS_PER_SLOT = 1 << 20

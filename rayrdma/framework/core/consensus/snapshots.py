@@ -17,13 +17,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from rayrdma.model.process import Process
-from rayrdma.model.quorums import majority
-from rayrdma.model.regions import MIN_TAIL_BYTES
-from rayrdma.replication.blobs.bundle import Bundle, by_name
-from rayrdma.replication.blobs.records import encode_record, record_decoder
-from rayrdma.replication.consensus.carrier import Carrier
-from rayrdma.replication.consensus.entries import (
+from rayrdma.framework.core.consensus.carrier import Carrier
+from rayrdma.framework.core.consensus.entries import (
     NOTES,
     NOTES_PER_PROCESS,
     SNAPSHOT_HEADERS_OFFSET,
@@ -33,7 +28,12 @@ from rayrdma.replication.consensus.entries import (
     SnapshotHeader,
     snapshot_region,
 )
-from rayrdma.replication.consensus.interface import StateTooLarge
+from rayrdma.framework.core.consensus.interface import StateTooLarge
+from rayrdma.model.process import Process
+from rayrdma.model.quorums import majority
+from rayrdma.model.regions import MIN_TAIL_BYTES
+from rayrdma.transports.blobs.bundle import Bundle, by_name
+from rayrdma.transports.blobs.records import encode_record, record_decoder
 
 MIN_INCREMENT_BUDGET_BYTES = 1 << 16
 """The minimum budget, in bytes, for batches that are appended to a snapshot before the state is copied again.

@@ -1,7 +1,7 @@
 """A replica's applied state: the state machine and its sessions, as of the last applied slot.
 
 A leader may be one batch ahead of that, because it executes a batch before it proposes it. Nothing uncommitted may be
-visible (rule E2 in `rayrdma.replication.executor.executor`), so whatever reveals the state must go through
+visible (rule E2 in `rayrdma.framework.core.executor.executor`), so whatever reveals the state must go through
 `ReplicaState.when_visible`, `ReplicaState.when_committed` or `ReplicaState.is_readable`.
 """
 
@@ -14,14 +14,14 @@ from typing import Any, Protocol
 
 import msgspec
 
+from rayrdma.framework.core.consensus.entries import Batch, LogShape, MemorySet, Request, Upgraded, read_batch
+from rayrdma.framework.core.consensus.interface import Moment, StateMachine
+from rayrdma.framework.core.consensus.log_clock import LogClock
+from rayrdma.framework.core.consensus.sessions import Sessions
+from rayrdma.framework.core.consensus.snapshots import RENEWAL_SIZE_FACTOR, Snapshot, Snapshots
 from rayrdma.model.errors import RayrdmaError, UsageError
 from rayrdma.model.process import Process
-from rayrdma.replication.blobs.records import encode_record
-from rayrdma.replication.consensus.entries import Batch, LogShape, MemorySet, Request, Upgraded, read_batch
-from rayrdma.replication.consensus.interface import Moment, StateMachine
-from rayrdma.replication.consensus.log_clock import LogClock
-from rayrdma.replication.consensus.sessions import Sessions
-from rayrdma.replication.consensus.snapshots import RENEWAL_SIZE_FACTOR, Snapshot, Snapshots
+from rayrdma.transports.blobs.records import encode_record
 from rayrdma.version import FORMAT
 
 RESULT_CACHE_BYTES = 1 << 17

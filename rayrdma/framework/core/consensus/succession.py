@@ -6,9 +6,9 @@ blobs in its own region, which is much faster than serializing many objects, and
 
 from __future__ import annotations
 
-from rayrdma.replication.consensus.entries import NOTES
-from rayrdma.replication.consensus.snapshots import RENEWAL_SIZE_FACTOR, SLOW_COPY_BYTES
-from rayrdma.replication.consensus.state import ReplicaState
+from rayrdma.framework.core.consensus.entries import NOTES
+from rayrdma.framework.core.consensus.snapshots import RENEWAL_SIZE_FACTOR, SLOW_COPY_BYTES
+from rayrdma.framework.core.consensus.state import ReplicaState
 
 COPY_BYTES_PER_MS = 50_000
 """A lower bound on the speed of serializing a state, from which a replica estimates how long another one may need."""

@@ -18,11 +18,11 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from rayrdma.framework.core.consensus.entries import Command
+from rayrdma.framework.core.consensus.log import Replica
 from rayrdma.model.process import Process
 from rayrdma.model.regions import Record
-from rayrdma.replication.blobs.bundle import as_bundle, is_bundle
-from rayrdma.replication.consensus.entries import Command
-from rayrdma.replication.consensus.log import Replica
+from rayrdma.transports.blobs.bundle import as_bundle, is_bundle
 
 WAKE_NEXT_WAITER_MS = 5.0
 """Milliseconds (delays, in the simulator) before the next waiter is woken, if the woken one has taken nothing.

@@ -6,8 +6,8 @@ What this module knows belongs to one leader, and is not replicated.
 
 from __future__ import annotations
 
-from rayrdma.replication.coroutines.call_table import MAX_QUEUED_CALLS
-from rayrdma.replication.coroutines.scheduler import Scheduler
+from rayrdma.framework.core.coroutines.call_table import MAX_QUEUED_CALLS
+from rayrdma.framework.core.coroutines.scheduler import Scheduler
 
 MAX_STANDSTILL_NS = 60_000_000_000
 """How long callers are held back by a queue in which no call starts.

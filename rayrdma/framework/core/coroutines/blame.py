@@ -9,14 +9,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from rayrdma.replication.coroutines.by_id import task_with_id
-from rayrdma.replication.coroutines.call_table import CallOrigin
-from rayrdma.replication.coroutines.callbacks import SKIPPED, Callback, describe, find_spent
-from rayrdma.replication.coroutines.event_loop.tasks import Task, state_of
-from rayrdma.replication.coroutines.muting import with_kept_cleanup
-from rayrdma.replication.coroutines.protocol import CallCancelled, Tick
-from rayrdma.replication.coroutines.scheduler import Scheduler
-from rayrdma.replication.state_machine.execution import Execution
+from rayrdma.framework.core.coroutines.by_id import task_with_id
+from rayrdma.framework.core.coroutines.call_table import CallOrigin
+from rayrdma.framework.core.coroutines.callbacks import SKIPPED, Callback, describe, find_spent
+from rayrdma.framework.core.coroutines.event_loop.tasks import Task, state_of
+from rayrdma.framework.core.coroutines.muting import with_kept_cleanup
+from rayrdma.framework.core.coroutines.protocol import CallCancelled, Tick
+from rayrdma.framework.core.coroutines.scheduler import Scheduler
+from rayrdma.framework.core.state_machine.execution import Execution
 
 
 class Verdict(NamedTuple):

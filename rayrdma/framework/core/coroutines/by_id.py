@@ -4,25 +4,31 @@ from __future__ import annotations
 
 from typing import Any
 
-from rayrdma.lazy_annotations import signature_of
-from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.interface import CALL_ID, KEEP_SECONDS
-from rayrdma.replication.coroutines.call_table import NOBODY, CallRecord
-from rayrdma.replication.coroutines.event_loop.tasks import Task
-from rayrdma.replication.coroutines.named_calls import STEP_ID_PREFIX, TASK_PREFIX, NamedCall, fingerprints, number_in
-from rayrdma.replication.coroutines.protocol import (
+from rayrdma.framework.core.consensus.interface import CALL_ID, KEEP_SECONDS
+from rayrdma.framework.core.coroutines.call_table import NOBODY, CallRecord
+from rayrdma.framework.core.coroutines.event_loop.tasks import Task
+from rayrdma.framework.core.coroutines.named_calls import (
+    STEP_ID_PREFIX,
+    TASK_PREFIX,
+    NamedCall,
+    fingerprints,
+    number_in,
+)
+from rayrdma.framework.core.coroutines.protocol import (
     ON_REQUEST,
     THROUGH_RAY,
     CallCancelled,
     CallSuspended,
     ForgetCalls,
 )
-from rayrdma.replication.coroutines.scheduler import Scheduler
-from rayrdma.replication.serde.calls import pack_exception, with_names
-from rayrdma.replication.serde.values import dump
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.methods import async_method
-from rayrdma.replication.state_machine.outbox_records import Withdrawal
+from rayrdma.framework.core.coroutines.scheduler import Scheduler
+from rayrdma.framework.core.serde.calls import pack_exception, with_names
+from rayrdma.framework.core.serde.values import dump
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.methods import async_method
+from rayrdma.framework.core.state_machine.outbox_records import Withdrawal
+from rayrdma.lazy_annotations import signature_of
+from rayrdma.model.errors import UsageError
 
 
 def call_with_id(

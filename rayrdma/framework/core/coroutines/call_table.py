@@ -8,16 +8,16 @@ from typing import Any
 
 import msgspec
 
+from rayrdma.framework.core.consensus.interface import CALL_ID, KEEP_SECONDS
+from rayrdma.framework.core.coroutines.named_calls import NamedCalls
+from rayrdma.framework.core.coroutines.protocol import THROUGH_RAY
+from rayrdma.framework.core.coroutines.restart_table import RestartTable
+from rayrdma.framework.core.serde.calls import pack_exception
+from rayrdma.framework.core.serde.values import load_received
+from rayrdma.framework.core.state_machine.methods import async_method
+from rayrdma.framework.core.state_machine.outbox_records import Receiver
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import ENCODE, Record
-from rayrdma.replication.consensus.interface import CALL_ID, KEEP_SECONDS
-from rayrdma.replication.coroutines.named_calls import NamedCalls
-from rayrdma.replication.coroutines.protocol import THROUGH_RAY
-from rayrdma.replication.coroutines.restart_table import RestartTable
-from rayrdma.replication.serde.calls import pack_exception
-from rayrdma.replication.serde.values import load_received
-from rayrdma.replication.state_machine.methods import async_method
-from rayrdma.replication.state_machine.outbox_records import Receiver
 
 MAX_SUSPENDED_CALLS = 10_000
 """The limit on one actor's suspended calls. Ray's default is 1,000. Checking a snapshot runs each of them again."""

@@ -12,7 +12,7 @@ from functools import partial
 from types import FunctionType, MethodType
 from typing import Any, NamedTuple
 
-from rayrdma.replication.coroutines.event_loop.tasks import Task
+from rayrdma.framework.core.coroutines.event_loop.tasks import Task
 
 SKIPPED = "has a callback skipped"
 

@@ -13,14 +13,14 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from rayrdma.replication.coroutines.comparison import live_callbacks
-from rayrdma.replication.coroutines.completions import queue_filled_by, queues_held_by
-from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.coroutines.event_loop.tasks import Task
-from rayrdma.replication.coroutines.waiting import awaited_future, awaited_tasks, stack_of
-from rayrdma.replication.serde.awaitables import is_waiter
-from rayrdma.replication.serde.references import Reference
-from rayrdma.replication.state_machine.outbox_records import Outgoing, Withdrawal
+from rayrdma.framework.core.coroutines.comparison import live_callbacks
+from rayrdma.framework.core.coroutines.completions import queue_filled_by, queues_held_by
+from rayrdma.framework.core.coroutines.event_loop.loop import ReplicatedLoop
+from rayrdma.framework.core.coroutines.event_loop.tasks import Task
+from rayrdma.framework.core.coroutines.waiting import awaited_future, awaited_tasks, stack_of
+from rayrdma.framework.core.serde.awaitables import is_waiter
+from rayrdma.framework.core.serde.references import Reference
+from rayrdma.framework.core.state_machine.outbox_records import Outgoing, Withdrawal
 
 
 def cancel_tree(

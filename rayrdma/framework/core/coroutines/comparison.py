@@ -1,6 +1,6 @@
 """Compares a live actor with its restored copy: the state, the coroutines' frames, the timers and the waiters.
 
-Unlike `rayrdma.replication.serde.digest`, this comparison covers aliases: a coroutine's variable that refers to a part
+Unlike `core.serde.digest`, this comparison covers aliases: a coroutine's variable that refers to a part
 of the state differs from one that refers to an equal copy. Each mutable part gets a *label*, which hashes the path on
 which it was first reached. Whatever cannot be inspected counts as different.
 """
@@ -24,13 +24,13 @@ from types import BuiltinFunctionType, CellType, CodeType, FunctionType, MethodT
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from rayrdma.replication.coroutines.call_table import CallOrigin
-from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop, Timer
-from rayrdma.replication.coroutines.event_loop.tasks import FinishedTask, Task
-from rayrdma.replication.coroutines.frames.code_index import code_hash
-from rayrdma.replication.coroutines.frames.contents import frame_content
-from rayrdma.replication.coroutines.frames.liveness import FRAME_ATTRIBUTES
-from rayrdma.replication.serde.awaitables import (
+from rayrdma.framework.core.coroutines.call_table import CallOrigin
+from rayrdma.framework.core.coroutines.event_loop.loop import ReplicatedLoop, Timer
+from rayrdma.framework.core.coroutines.event_loop.tasks import FinishedTask, Task
+from rayrdma.framework.core.coroutines.frames.code_index import code_hash
+from rayrdma.framework.core.coroutines.frames.contents import frame_content
+from rayrdma.framework.core.coroutines.frames.liveness import FRAME_ATTRIBUTES
+from rayrdma.framework.core.serde.awaitables import (
     PRIMITIVE_TYPES,
     attributes_of,
     has_callbacks,
@@ -39,12 +39,12 @@ from rayrdma.replication.serde.awaitables import (
     outer_future,
     user_variables,
 )
-from rayrdma.replication.serde.decimal_settings import settings_of
-from rayrdma.replication.serde.digest import MARSHAL_TYPES, MARSHAL_VERSION, decompose_part, digest
-from rayrdma.replication.serde.extra_attributes import may_omit_attributes
-from rayrdma.replication.serde.plain_data import is_of_library
-from rayrdma.replication.serde.python_versions import as_in_oldest_python
-from rayrdma.replication.serde.references import Reference
+from rayrdma.framework.core.serde.decimal_settings import settings_of
+from rayrdma.framework.core.serde.digest import MARSHAL_TYPES, MARSHAL_VERSION, decompose_part, digest
+from rayrdma.framework.core.serde.extra_attributes import may_omit_attributes
+from rayrdma.framework.core.serde.plain_data import is_of_library
+from rayrdma.framework.core.serde.python_versions import as_in_oldest_python
+from rayrdma.framework.core.serde.references import Reference
 
 MAX_QUICK_COST, PART_COST = 50_000, 20
 """The work up to which callers can wait for a comparison. A value costs 1, and a container or instance this much."""

@@ -9,9 +9,9 @@ import asyncio
 import gc
 from typing import Any
 
-from rayrdma.replication.coroutines.event_loop.tasks import Task
-from rayrdma.replication.coroutines.frames.contents import frame_content, may_hold_its_locals
-from rayrdma.replication.coroutines.frames.liveness import FRAME_ATTRIBUTES
+from rayrdma.framework.core.coroutines.event_loop.tasks import Task
+from rayrdma.framework.core.coroutines.frames.contents import frame_content, may_hold_its_locals
+from rayrdma.framework.core.coroutines.frames.liveness import FRAME_ATTRIBUTES
 
 _WRAPPERS = "cell", "enumerate", "async_generator_asend"
 """The built-in types through which a frame may hold an iterator, or its queue."""

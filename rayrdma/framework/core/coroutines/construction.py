@@ -10,14 +10,14 @@ from collections.abc import Callable, Mapping
 from contextvars import copy_context
 from typing import Any
 
+from rayrdma.framework.core.coroutines.call_table import CallTable
+from rayrdma.framework.core.coroutines.event_loop.loop import ReplicatedLoop
+from rayrdma.framework.core.coroutines.image import Image, record_loop, with_origins
+from rayrdma.framework.core.serde.awaitables import user_variables
+from rayrdma.framework.core.serde.state import dump_with_code
+from rayrdma.framework.core.state_machine.snapshot_format import join_snapshot
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.coroutines.call_table import CallTable
-from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.coroutines.image import Image, record_loop, with_origins
-from rayrdma.replication.serde.awaitables import user_variables
-from rayrdma.replication.serde.state import dump_with_code
-from rayrdma.replication.state_machine.snapshot_format import join_snapshot
 
 
 class ConstructionLoop(ReplicatedLoop):

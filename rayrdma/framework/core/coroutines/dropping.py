@@ -12,20 +12,20 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from rayrdma.framework.core.consensus.interface import TICK, UPGRADE, Moment
+from rayrdma.framework.core.coroutines.endless import is_endless, waits_in_endless_loop
+from rayrdma.framework.core.coroutines.event_loop.origins import Origin
+from rayrdma.framework.core.coroutines.event_loop.tasks import Task
+from rayrdma.framework.core.coroutines.frames.code_index import definitions_in
+from rayrdma.framework.core.coroutines.frames.stand_ins import StandIn, StandIns
+from rayrdma.framework.core.coroutines.image import Image
+from rayrdma.framework.core.coroutines.protocol import Tick
+from rayrdma.framework.core.coroutines.restoring import RestoringMachine, check_attributes
+from rayrdma.framework.core.coroutines.scheduler import Scheduler
+from rayrdma.framework.core.coroutines.validation import can_restart
+from rayrdma.framework.core.serde.awaitables import loading_into
+from rayrdma.framework.core.serde.values import dump
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.interface import TICK, UPGRADE, Moment
-from rayrdma.replication.coroutines.endless import is_endless, waits_in_endless_loop
-from rayrdma.replication.coroutines.event_loop.origins import Origin
-from rayrdma.replication.coroutines.event_loop.tasks import Task
-from rayrdma.replication.coroutines.frames.code_index import definitions_in
-from rayrdma.replication.coroutines.frames.stand_ins import StandIn, StandIns
-from rayrdma.replication.coroutines.image import Image
-from rayrdma.replication.coroutines.protocol import Tick
-from rayrdma.replication.coroutines.restoring import RestoringMachine, check_attributes
-from rayrdma.replication.coroutines.scheduler import Scheduler
-from rayrdma.replication.coroutines.validation import can_restart
-from rayrdma.replication.serde.awaitables import loading_into
-from rayrdma.replication.serde.values import dump
 
 REASON = "the actor was restored without its waiting coroutines"
 MAX_ROUNDS = 16

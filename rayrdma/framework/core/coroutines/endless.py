@@ -6,7 +6,7 @@ import dis
 from functools import lru_cache
 from types import CodeType, CoroutineType
 
-from rayrdma.replication.coroutines.frames.control_flow import reachable, successors_of
+from rayrdma.framework.core.coroutines.frames.control_flow import reachable, successors_of
 
 
 def is_endless(coroutine: object) -> bool:

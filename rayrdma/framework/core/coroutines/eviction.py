@@ -11,13 +11,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from rayrdma.replication.coroutines.call_table import CallOrigin
-from rayrdma.replication.coroutines.endless import is_endless
-from rayrdma.replication.coroutines.event_loop.origins import Origin
-from rayrdma.replication.coroutines.event_loop.tasks import Task
-from rayrdma.replication.coroutines.protocol import Tick
-from rayrdma.replication.coroutines.scheduler import Scheduler
-from rayrdma.replication.coroutines.validation import can_restart
+from rayrdma.framework.core.coroutines.call_table import CallOrigin
+from rayrdma.framework.core.coroutines.endless import is_endless
+from rayrdma.framework.core.coroutines.event_loop.origins import Origin
+from rayrdma.framework.core.coroutines.event_loop.tasks import Task
+from rayrdma.framework.core.coroutines.protocol import Tick
+from rayrdma.framework.core.coroutines.scheduler import Scheduler
+from rayrdma.framework.core.coroutines.validation import can_restart
 
 
 def plan_eviction(

@@ -10,19 +10,19 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from rayrdma.framework.core.consensus.interface import Moment
+from rayrdma.framework.core.coroutines.call_table import CallOrigin, CallRecord, CallTable
+from rayrdma.framework.core.coroutines.event_loop.loop import ReplicatedLoop
+from rayrdma.framework.core.coroutines.event_loop.origins import Origin, TheActor
+from rayrdma.framework.core.coroutines.event_loop.tasks import Task, state_of
+from rayrdma.framework.core.coroutines.frames.loading import link
+from rayrdma.framework.core.coroutines.scheduler import Scheduler
+from rayrdma.framework.core.serde.awaitables import AWAITABLE_TYPES, WithTasks
+from rayrdma.framework.core.serde.digest import decompose_part, digest
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.execution import Execution
 from rayrdma.model.regions import Record
-from rayrdma.replication.blobs.records import record_decoder
-from rayrdma.replication.consensus.interface import Moment
-from rayrdma.replication.coroutines.call_table import CallOrigin, CallRecord, CallTable
-from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.coroutines.event_loop.origins import Origin, TheActor
-from rayrdma.replication.coroutines.event_loop.tasks import Task, state_of
-from rayrdma.replication.coroutines.frames.loading import link
-from rayrdma.replication.coroutines.scheduler import Scheduler
-from rayrdma.replication.serde.awaitables import AWAITABLE_TYPES, WithTasks
-from rayrdma.replication.serde.digest import decompose_part, digest
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.execution import Execution
+from rayrdma.transports.blobs.records import record_decoder
 
 
 class Root(Record, frozen=True):

@@ -12,9 +12,9 @@ from itertools import pairwise
 from types import CodeType, CoroutineType, FrameType, FunctionType, MethodType
 from typing import Any
 
-from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.coroutines.frames.liveness import FRAME_ATTRIBUTES
-from rayrdma.replication.serde.digest import MARSHAL_TYPES
+from rayrdma.framework.core.coroutines.event_loop.loop import ReplicatedLoop
+from rayrdma.framework.core.coroutines.frames.liveness import FRAME_ATTRIBUTES
+from rayrdma.framework.core.serde.digest import MARSHAL_TYPES
 
 ASSIGNMENTS = ("STORE_ATTR",)
 USES = ("LOAD_ATTR", "LOAD_METHOD", "LOAD_SUPER_ATTR", "DELETE_ATTR", *ASSIGNMENTS)

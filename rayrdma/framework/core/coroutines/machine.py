@@ -30,26 +30,26 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from rayrdma.replication.blobs.records import encode_record
-from rayrdma.replication.consensus.interface import (
+from rayrdma.framework.core.consensus.interface import (
     TICK,
     Moment,
 )
-from rayrdma.replication.coroutines.call_table import CallTable
-from rayrdma.replication.coroutines.event_loop.tasks import Task
-from rayrdma.replication.coroutines.eviction import plan_eviction
-from rayrdma.replication.coroutines.image import (
+from rayrdma.framework.core.coroutines.call_table import CallTable
+from rayrdma.framework.core.coroutines.event_loop.tasks import Task
+from rayrdma.framework.core.coroutines.eviction import plan_eviction
+from rayrdma.framework.core.coroutines.image import (
     Image,
     read_image,
     record_loop,
 )
-from rayrdma.replication.coroutines.machine_bases import load_aside
-from rayrdma.replication.coroutines.machine_upgrades import UpgradeLayer
-from rayrdma.replication.coroutines.protocol import Tick
-from rayrdma.replication.coroutines.scheduler import new_loop
-from rayrdma.replication.serde.awaitables import loading_into
-from rayrdma.replication.serde.load_check import checked_pickle
-from rayrdma.replication.state_machine.snapshot_format import join_snapshot
+from rayrdma.framework.core.coroutines.machine_bases import load_aside
+from rayrdma.framework.core.coroutines.machine_upgrades import UpgradeLayer
+from rayrdma.framework.core.coroutines.protocol import Tick
+from rayrdma.framework.core.coroutines.scheduler import new_loop
+from rayrdma.framework.core.serde.awaitables import loading_into
+from rayrdma.framework.core.serde.load_check import checked_pickle
+from rayrdma.framework.core.state_machine.snapshot_format import join_snapshot
+from rayrdma.transports.blobs.records import encode_record
 
 MAX_TASKS_FOR_EAGER_BASE = 256
 """Up to this many tasks, every snapshot tries a new base. With more, only the tail's own schedule does."""

@@ -10,23 +10,19 @@ from typing import Any, Self
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from rayrdma.model.errors import UsageError
-from rayrdma.model.regions import ENCODE
-from rayrdma.replication.blobs.pickles import join_pickle
-from rayrdma.replication.blobs.records import encode_record
-from rayrdma.replication.consensus.interface import (
+from rayrdma.framework.core.consensus.interface import (
     READ_MOMENT,
     REFUSE,
     TICK,
     Moment,
 )
-from rayrdma.replication.coroutines.call_table import CallOrigin
-from rayrdma.replication.coroutines.comparison import is_quick_to_compare
-from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.coroutines.event_loop.tasks import Task
-from rayrdma.replication.coroutines.frames import layout
-from rayrdma.replication.coroutines.frames.capture import find_obstacles, frame_pieces, lost_variable
-from rayrdma.replication.coroutines.image import (
+from rayrdma.framework.core.coroutines.call_table import CallOrigin
+from rayrdma.framework.core.coroutines.comparison import is_quick_to_compare
+from rayrdma.framework.core.coroutines.event_loop.loop import ReplicatedLoop
+from rayrdma.framework.core.coroutines.event_loop.tasks import Task
+from rayrdma.framework.core.coroutines.frames import layout
+from rayrdma.framework.core.coroutines.frames.capture import find_obstacles, frame_pieces, lost_variable
+from rayrdma.framework.core.coroutines.image import (
     Image,
     attribute_digests,
     read_image,
@@ -35,24 +31,28 @@ from rayrdma.replication.coroutines.image import (
     undo_changes,
     with_origins,
 )
-from rayrdma.replication.coroutines.machine_commands import CommandLayer
-from rayrdma.replication.coroutines.tail import Tail
-from rayrdma.replication.coroutines.validation import can_restart, lost_argument, still_differs, validate
-from rayrdma.replication.serde.awaitables import loading_into
-from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.load_check import checked_pickle
-from rayrdma.replication.serde.refusals import collecting_losses, report_loss
-from rayrdma.replication.serde.state import portable_pieces
-from rayrdma.replication.serde.values import check_copyable, load_snapshot, may_block_tasks
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.background_copy import (
+from rayrdma.framework.core.coroutines.machine_commands import CommandLayer
+from rayrdma.framework.core.coroutines.tail import Tail
+from rayrdma.framework.core.coroutines.validation import can_restart, lost_argument, still_differs, validate
+from rayrdma.framework.core.serde.awaitables import loading_into
+from rayrdma.framework.core.serde.digest import digest
+from rayrdma.framework.core.serde.load_check import checked_pickle
+from rayrdma.framework.core.serde.refusals import collecting_losses, report_loss
+from rayrdma.framework.core.serde.state import portable_pieces
+from rayrdma.framework.core.serde.values import check_copyable, load_snapshot, may_block_tasks
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.background_copy import (
     MIN_BACKGROUND_BYTES,
     BackgroundCopy,
     begin_copy,
     is_slow_to_pickle,
 )
-from rayrdma.replication.state_machine.outbox import Outbox
-from rayrdma.replication.state_machine.outcomes import has_digest, state_digest
+from rayrdma.framework.core.state_machine.outbox import Outbox
+from rayrdma.framework.core.state_machine.outcomes import has_digest, state_digest
+from rayrdma.model.errors import UsageError
+from rayrdma.model.regions import ENCODE
+from rayrdma.transports.blobs.pickles import join_pickle
+from rayrdma.transports.blobs.records import encode_record
 
 
 class BaseLayer(CommandLayer):

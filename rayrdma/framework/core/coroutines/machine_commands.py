@@ -12,7 +12,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from rayrdma.replication.consensus.interface import (
+from rayrdma.framework.core.consensus.interface import (
     CALL_ID,
     CLASS_VERSION,
     READ_MOMENT,
@@ -22,29 +22,29 @@ from rayrdma.replication.consensus.interface import (
     Call,
     Moment,
 )
-from rayrdma.replication.coroutines.by_id import call_with_id, cancel_by_id, forget_by_id
-from rayrdma.replication.coroutines.call_table import CallTable
-from rayrdma.replication.coroutines.event_loop.loop import ROUNDING_NS, ReplicatedLoop
-from rayrdma.replication.coroutines.event_loop.tasks import Task
-from rayrdma.replication.coroutines.image import (
+from rayrdma.framework.core.coroutines.by_id import call_with_id, cancel_by_id, forget_by_id
+from rayrdma.framework.core.coroutines.call_table import CallTable
+from rayrdma.framework.core.coroutines.event_loop.loop import ROUNDING_NS, ReplicatedLoop
+from rayrdma.framework.core.coroutines.event_loop.tasks import Task
+from rayrdma.framework.core.coroutines.image import (
     Image,
     LoopRecord,
     resume_frames,
     run_again,
 )
-from rayrdma.replication.coroutines.protocol import THROUGH_RAY, CallSuspended, read_tick
-from rayrdma.replication.coroutines.scheduler import Scheduler, new_loop
-from rayrdma.replication.coroutines.tail import Tail
-from rayrdma.replication.coroutines.variables import free_with_cycles, with_finalizers
-from rayrdma.replication.serde.calls import pack_exception, raised_in
-from rayrdma.replication.serde.collector import without_collections
-from rayrdma.replication.serde.values import dump
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.dry_run import Work, dry_run_read
-from rayrdma.replication.state_machine.execution import Watch
-from rayrdma.replication.state_machine.methods import async_method, offers_async_methods, uses_event_loop
-from rayrdma.replication.state_machine.outbox import Outbox
-from rayrdma.replication.state_machine.outbox_records import Message, Receipt
+from rayrdma.framework.core.coroutines.protocol import THROUGH_RAY, CallSuspended, read_tick
+from rayrdma.framework.core.coroutines.scheduler import Scheduler, new_loop
+from rayrdma.framework.core.coroutines.tail import Tail
+from rayrdma.framework.core.coroutines.variables import free_with_cycles, with_finalizers
+from rayrdma.framework.core.serde.calls import pack_exception, raised_in
+from rayrdma.framework.core.serde.collector import without_collections
+from rayrdma.framework.core.serde.values import dump
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.dry_run import Work, dry_run_read
+from rayrdma.framework.core.state_machine.execution import Watch
+from rayrdma.framework.core.state_machine.methods import async_method, offers_async_methods, uses_event_loop
+from rayrdma.framework.core.state_machine.outbox import Outbox
+from rayrdma.framework.core.state_machine.outbox_records import Message, Receipt
 from rayrdma.version import FORMAT
 
 _DISCARDED_MOMENT = Moment(1, 0, key=b"discarded", format=FORMAT)

@@ -9,19 +9,16 @@ from typing import Any, Self
 
 from msgspec.structs import replace
 
-from rayrdma.model.errors import UsageError
-from rayrdma.replication.blobs.pickles import join_pickle
-from rayrdma.replication.consensus.formats import FORMAT_WITH_FITTING
-from rayrdma.replication.consensus.interface import (
+from rayrdma.framework.core.consensus.interface import (
     CodeUnavailable,
     Moment,
 )
-from rayrdma.replication.coroutines.comparison import fingerprint, tasks_holding
-from rayrdma.replication.coroutines.event_loop.origins import Origin
-from rayrdma.replication.coroutines.event_loop.tasks import Task
-from rayrdma.replication.coroutines.frames import layout
-from rayrdma.replication.coroutines.frames.capture import lost_variable
-from rayrdma.replication.coroutines.image import (
+from rayrdma.framework.core.coroutines.comparison import fingerprint, tasks_holding
+from rayrdma.framework.core.coroutines.event_loop.origins import Origin
+from rayrdma.framework.core.coroutines.event_loop.tasks import Task
+from rayrdma.framework.core.coroutines.frames import layout
+from rayrdma.framework.core.coroutines.frames.capture import lost_variable
+from rayrdma.framework.core.coroutines.image import (
     Image,
     attribute_digests,
     record_frames,
@@ -29,32 +26,35 @@ from rayrdma.replication.coroutines.image import (
     undo_changes,
     with_origins,
 )
-from rayrdma.replication.coroutines.later_uses import (
+from rayrdma.framework.core.coroutines.later_uses import (
     assignments_around_waits,
     attributes_of_periodic_loops,
     attributes_used_after_waits,
     code_of_tasks,
 )
-from rayrdma.replication.coroutines.machine_bases import BaseLayer
-from rayrdma.replication.coroutines.resumption import OldChanges, check_same_changes, tasks_with_other_timers
-from rayrdma.replication.coroutines.rounds import permit_of_round
-from rayrdma.replication.coroutines.scheduler import Scheduler, new_loop
-from rayrdma.replication.coroutines.upgrade import CannotRunAgain, CarryOver, Conversion
-from rayrdma.replication.coroutines.validation import lost_argument
-from rayrdma.replication.serde.awaitables import WithTasks
-from rayrdma.replication.serde.calls import error_in
-from rayrdma.replication.serde.collector import without_collections
-from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.instance import load_state, pack_state
-from rayrdma.replication.serde.references import UNMADE_CALL
-from rayrdma.replication.serde.refusals import collecting_losses
-from rayrdma.replication.serde.state import portable_pieces
-from rayrdma.replication.serde.values import load, may_block_tasks
-from rayrdma.replication.state_machine.dry_run import pack_refusal
-from rayrdma.replication.state_machine.outbox import Outbox
-from rayrdma.replication.state_machine.outbox_upgrade import check_pending_messages
-from rayrdma.replication.state_machine.reference_table import pending_references
-from rayrdma.replication.state_machine.upgrade import check_sent_nothing, convert_state
+from rayrdma.framework.core.coroutines.machine_bases import BaseLayer
+from rayrdma.framework.core.coroutines.resumption import OldChanges, check_same_changes, tasks_with_other_timers
+from rayrdma.framework.core.coroutines.rounds import permit_of_round
+from rayrdma.framework.core.coroutines.scheduler import Scheduler, new_loop
+from rayrdma.framework.core.coroutines.upgrade import CannotRunAgain, CarryOver, Conversion
+from rayrdma.framework.core.coroutines.validation import lost_argument
+from rayrdma.framework.core.serde.awaitables import WithTasks
+from rayrdma.framework.core.serde.calls import error_in
+from rayrdma.framework.core.serde.collector import without_collections
+from rayrdma.framework.core.serde.digest import digest
+from rayrdma.framework.core.serde.instance import load_state, pack_state
+from rayrdma.framework.core.serde.references import UNMADE_CALL
+from rayrdma.framework.core.serde.refusals import collecting_losses
+from rayrdma.framework.core.serde.state import portable_pieces
+from rayrdma.framework.core.serde.values import load, may_block_tasks
+from rayrdma.framework.core.state_machine.dry_run import pack_refusal
+from rayrdma.framework.core.state_machine.outbox import Outbox
+from rayrdma.framework.core.state_machine.outbox_upgrade import check_pending_messages
+from rayrdma.framework.core.state_machine.reference_table import pending_references
+from rayrdma.framework.core.state_machine.upgrade import check_sent_nothing, convert_state
+from rayrdma.framework.earlier.formats import FORMAT_WITH_FITTING
+from rayrdma.model.errors import UsageError
+from rayrdma.transports.blobs.pickles import join_pickle
 
 
 class UpgradeLayer(BaseLayer):

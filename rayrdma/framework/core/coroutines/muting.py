@@ -11,9 +11,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from rayrdma.replication.coroutines.event_loop.tasks import discard_coroutine
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.execution import Execution
+from rayrdma.framework.core.coroutines.event_loop.tasks import discard_coroutine
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.execution import Execution
 
 CUT_SHORT = "has its cleanup cut short"
 _KEPT_CLEANUP = "; the task's cleanup then ran without direct I/O, and what that has changed in self remains"

@@ -23,15 +23,15 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from rayrdma.framework.core.consensus.interface import CALL_ID, KEEP_SECONDS
+from rayrdma.framework.core.consensus.invariants import InvariantBroken
+from rayrdma.framework.core.serde.calls import unpack
+from rayrdma.framework.core.serde.digest import decompose_part, digest
+from rayrdma.framework.core.serde.enum_members import replays_a_release, split_flags
+from rayrdma.framework.core.serde.records import chosen_fields
+from rayrdma.framework.core.serde.references import Reference
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import Record
-from rayrdma.replication.consensus.interface import CALL_ID, KEEP_SECONDS
-from rayrdma.replication.consensus.invariants import InvariantBroken
-from rayrdma.replication.serde.calls import unpack
-from rayrdma.replication.serde.digest import decompose_part, digest
-from rayrdma.replication.serde.enum_members import replays_a_release, split_flags
-from rayrdma.replication.serde.records import chosen_fields
-from rayrdma.replication.serde.references import Reference
 
 CALL_PREFIX, TASK_PREFIX = "@call-", "@task-"
 STEP_ID_PREFIX = "@step-"

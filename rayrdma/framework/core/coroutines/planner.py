@@ -11,18 +11,18 @@ import math
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
+from rayrdma.framework.core.coroutines import tail
+from rayrdma.framework.core.coroutines.blame import Verdict, ending_tick
+from rayrdma.framework.core.coroutines.call_table import DIRECT, RESULT_OVERHEAD_BYTES, SENDER, CallRecord, FailedCall
+from rayrdma.framework.core.coroutines.callbacks import Callback
+from rayrdma.framework.core.coroutines.event_loop.loop import ReplicatedLoop
+from rayrdma.framework.core.coroutines.event_loop.tasks import Task
+from rayrdma.framework.core.coroutines.machine import CoroutineMachine
+from rayrdma.framework.core.coroutines.protocol import NO_RESULTS, Tick, read_tickets
+from rayrdma.framework.core.coroutines.scheduler import Scheduler, call_record
+from rayrdma.framework.core.coroutines.triage import Refusal, TimerTriage
+from rayrdma.framework.core.serde.tracebacks import with_traceback
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.coroutines import tail
-from rayrdma.replication.coroutines.blame import Verdict, ending_tick
-from rayrdma.replication.coroutines.call_table import DIRECT, RESULT_OVERHEAD_BYTES, SENDER, CallRecord, FailedCall
-from rayrdma.replication.coroutines.callbacks import Callback
-from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.coroutines.event_loop.tasks import Task
-from rayrdma.replication.coroutines.machine import CoroutineMachine
-from rayrdma.replication.coroutines.protocol import NO_RESULTS, Tick, read_tickets
-from rayrdma.replication.coroutines.scheduler import Scheduler, call_record
-from rayrdma.replication.coroutines.triage import Refusal, TimerTriage
-from rayrdma.replication.serde.tracebacks import with_traceback
 
 CHECK_INTERVAL_NS = 500_000_000
 """How often callers and results are checked. A longer gap counts as this long, because the leader was busy in it."""

@@ -10,11 +10,11 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
+from rayrdma.framework.core.consensus.interface import CALL_RESULTS
+from rayrdma.framework.core.consensus.waits import WaitCall, digest_of
+from rayrdma.framework.core.serde.calls import pack
 from rayrdma.model.errors import RayrdmaError, UsageError
 from rayrdma.model.regions import ENCODE, Record
-from rayrdma.replication.consensus.interface import CALL_RESULTS
-from rayrdma.replication.consensus.waits import WaitCall, digest_of
-from rayrdma.replication.serde.calls import pack
 
 THROUGH_RAY = "through .remote()"
 """The keyword argument that marks a ``.remote()`` call of an async method. Its value is True only in

@@ -7,14 +7,14 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from rayrdma.framework.core.coroutines.frames.patch_releases import missing_attributes
+from rayrdma.framework.core.coroutines.image import Image, read_image
+from rayrdma.framework.core.coroutines.machine import CoroutineMachine
+from rayrdma.framework.core.serde.awaitables import loading_into
+from rayrdma.framework.core.serde.collector import without_collections
+from rayrdma.framework.core.state_machine.outbox import Outbox
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.blobs.pickles import Unpickler
-from rayrdma.replication.coroutines.frames.patch_releases import missing_attributes
-from rayrdma.replication.coroutines.image import Image, read_image
-from rayrdma.replication.coroutines.machine import CoroutineMachine
-from rayrdma.replication.serde.awaitables import loading_into
-from rayrdma.replication.serde.collector import without_collections
-from rayrdma.replication.state_machine.outbox import Outbox
+from rayrdma.transports.blobs.pickles import Unpickler
 
 
 class FramesRefused(UsageError):

@@ -13,16 +13,16 @@ from collections import defaultdict
 from inspect import getattr_static
 from typing import Any, NamedTuple
 
-from rayrdma.model.errors import UsageError
-from rayrdma.replication.coroutines.comparison import tasks_holding
-from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop, Timer
-from rayrdma.replication.coroutines.image import attribute_digests
-from rayrdma.replication.coroutines.later_uses import (
+from rayrdma.framework.core.coroutines.comparison import tasks_holding
+from rayrdma.framework.core.coroutines.event_loop.loop import ReplicatedLoop, Timer
+from rayrdma.framework.core.coroutines.image import attribute_digests
+from rayrdma.framework.core.coroutines.later_uses import (
     assignments_around_waits,
     attributes_of_periodic_loops,
     attributes_used_after_waits,
     code_of_tasks,
 )
+from rayrdma.model.errors import UsageError
 
 DELAY_TOLERANCE_S = 0.001
 """Delays are differences between readings of the clock, so equal ones may differ slightly."""

@@ -14,10 +14,10 @@ from itertools import dropwhile, pairwise, takewhile
 from types import CellType, CodeType, CoroutineType
 from typing import Any, NamedTuple
 
-from rayrdma.replication.coroutines.frames.control_flow import reachable, successors_of
-from rayrdma.replication.coroutines.frames.pickler import live_frame
-from rayrdma.replication.coroutines.frames.set_order import variable_names
-from rayrdma.replication.serde.paths import attributes_of
+from rayrdma.framework.core.coroutines.frames.control_flow import reachable, successors_of
+from rayrdma.framework.core.coroutines.frames.pickler import live_frame
+from rayrdma.framework.core.coroutines.frames.set_order import variable_names
+from rayrdma.framework.core.serde.paths import attributes_of
 
 PAUSES = "sleep", "Event.wait", "Condition.wait"
 _IDLE_WAITS = *PAUSES, "Queue.get", "Semaphore.acquire", "Lock.acquire"

@@ -13,16 +13,9 @@ from weakref import proxy
 
 from msgspec.structs import replace
 
-from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.formats import (
-    FORMAT_WITH_CANCEL_TREES,
-    FORMAT_WITH_EXECUTOR_CALLS,
-    FORMAT_WITH_NAMED_CALLS_IN_TREES,
-    FORMAT_WITH_QUEUE_LIMIT,
-)
-from rayrdma.replication.consensus.interface import CodeUnavailable, Moment
-from rayrdma.replication.consensus.invariants import InvariantBroken
-from rayrdma.replication.coroutines.call_table import (
+from rayrdma.framework.core.consensus.interface import CodeUnavailable, Moment
+from rayrdma.framework.core.consensus.invariants import InvariantBroken
+from rayrdma.framework.core.coroutines.call_table import (
     DIRECT,
     MAX_QUEUED_CALLS,
     MAX_SUSPENDED_CALLS,
@@ -35,14 +28,14 @@ from rayrdma.replication.coroutines.call_table import (
     FailedCall,
     concurrency_group,
 )
-from rayrdma.replication.coroutines.cancellation import cancel_tree
-from rayrdma.replication.coroutines.event_loop.failed_frames import delays_finalizer
-from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.coroutines.event_loop.refusals import refusal_in
-from rayrdma.replication.coroutines.event_loop.tasks import Discarded, Task, close_coroutine, state_of
-from rayrdma.replication.coroutines.muting import CutShort, run_muted
-from rayrdma.replication.coroutines.named_calls import CALL_PREFIX, MAX_ID_CHARS, TASK_PREFIX, number_in
-from rayrdma.replication.coroutines.protocol import (
+from rayrdma.framework.core.coroutines.cancellation import cancel_tree
+from rayrdma.framework.core.coroutines.event_loop.failed_frames import delays_finalizer
+from rayrdma.framework.core.coroutines.event_loop.loop import ReplicatedLoop
+from rayrdma.framework.core.coroutines.event_loop.refusals import refusal_in
+from rayrdma.framework.core.coroutines.event_loop.tasks import Discarded, Task, close_coroutine, state_of
+from rayrdma.framework.core.coroutines.muting import CutShort, run_muted
+from rayrdma.framework.core.coroutines.named_calls import CALL_PREFIX, MAX_ID_CHARS, TASK_PREFIX, number_in
+from rayrdma.framework.core.coroutines.protocol import (
     CALLER_GAVE_UP,
     ON_REQUEST,
     THROUGH_RAY,
@@ -50,21 +43,28 @@ from rayrdma.replication.coroutines.protocol import (
     CallSuspended,
     Tick,
 )
-from rayrdma.replication.coroutines.waiting import is_awaited
-from rayrdma.replication.serde.calls import error_in, pack, pack_exception
-from rayrdma.replication.serde.inputs import dump_result, with_inputs
-from rayrdma.replication.serde.tracebacks import (
+from rayrdma.framework.core.coroutines.waiting import is_awaited
+from rayrdma.framework.core.serde.calls import error_in, pack, pack_exception
+from rayrdma.framework.core.serde.inputs import dump_result, with_inputs
+from rayrdma.framework.core.serde.tracebacks import (
     KEPT_TRACEBACK,
     error_text,
     format_traceback,
     shortened,
 )
-from rayrdma.replication.serde.values import dump
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.context import enter_context, next_message_name, predates_steps
-from rayrdma.replication.state_machine.interruption import find_interruption
-from rayrdma.replication.state_machine.methods import async_method
-from rayrdma.replication.state_machine.outbox_records import REPLY, Message, Receiver, Timer
+from rayrdma.framework.core.serde.values import dump
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.context import enter_context, next_message_name, predates_steps
+from rayrdma.framework.core.state_machine.interruption import find_interruption
+from rayrdma.framework.core.state_machine.methods import async_method
+from rayrdma.framework.core.state_machine.outbox_records import REPLY, Message, Receiver, Timer
+from rayrdma.framework.earlier.formats import (
+    FORMAT_WITH_CANCEL_TREES,
+    FORMAT_WITH_EXECUTOR_CALLS,
+    FORMAT_WITH_NAMED_CALLS_IN_TREES,
+    FORMAT_WITH_QUEUE_LIMIT,
+)
+from rayrdma.model.errors import UsageError
 
 READING_NS = 250
 """How far ``loop.time()`` advances the command's clock: enough to change a float."""

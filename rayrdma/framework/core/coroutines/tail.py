@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from rayrdma.replication.consensus.interface import Call
-from rayrdma.replication.state_machine.background_copy import BackgroundCopy
-from rayrdma.replication.state_machine.history import History
-from rayrdma.replication.state_machine.step_inputs import weight_of
+from rayrdma.framework.core.consensus.interface import Call
+from rayrdma.framework.core.state_machine.background_copy import BackgroundCopy
+from rayrdma.framework.core.state_machine.history import History
+from rayrdma.framework.core.state_machine.step_inputs import weight_of
 
 MAX_TAIL_COMMANDS, MAX_TAIL_BYTES = 50_000, 64 << 20
 """The limits on a tail: its commands, and the size of their arguments and inputs."""

@@ -16,11 +16,11 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from rayrdma.replication.coroutines.blame import Steps, Verdict
-from rayrdma.replication.coroutines.callbacks import Callback
-from rayrdma.replication.coroutines.event_loop.loop import ROUNDING_NS, ReplicatedLoop
-from rayrdma.replication.coroutines.protocol import Tick
-from rayrdma.replication.coroutines.waiting import awaited_future
+from rayrdma.framework.core.coroutines.blame import Steps, Verdict
+from rayrdma.framework.core.coroutines.callbacks import Callback
+from rayrdma.framework.core.coroutines.event_loop.loop import ROUNDING_NS, ReplicatedLoop
+from rayrdma.framework.core.coroutines.protocol import Tick
+from rayrdma.framework.core.coroutines.waiting import awaited_future
 
 MIN_RETRY_DELAY_NS, MAX_RETRY_DELAY_NS = 5_000_000_000, 600_000_000_000
 """The bounds of the time after which a delayed task is tried even without room. It doubles with each refusal, because

@@ -18,31 +18,31 @@ from copy import copy
 from types import CoroutineType, MethodType
 from typing import Any, NamedTuple
 
-from rayrdma.model.errors import UsageError
-from rayrdma.replication.carry_over.class_version import ClassVersion
-from rayrdma.replication.carry_over.frozen_actor import FrozenActor
-from rayrdma.replication.carry_over.migration import (
+from rayrdma.framework.core.carry_over.class_version import ClassVersion
+from rayrdma.framework.core.carry_over.frozen_actor import FrozenActor
+from rayrdma.framework.core.carry_over.migration import (
     changed_attribute,
     class_pairs,
     find_lost_class,
     may_convert,
     migrate_in_place,
 )
-from rayrdma.replication.carry_over.older_code import frames_in
-from rayrdma.replication.carry_over.requirements import Requirements
-from rayrdma.replication.carry_over.successors import Removed
-from rayrdma.replication.coroutines.endless import never_returns
-from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.coroutines.event_loop.origins import Origin
-from rayrdma.replication.coroutines.event_loop.tasks import Task, close_coroutine
-from rayrdma.replication.coroutines.frames import layout
-from rayrdma.replication.coroutines.frames.capture import find_obstacles
-from rayrdma.replication.coroutines.rounds import is_between_rounds
-from rayrdma.replication.coroutines.scheduler import Scheduler
-from rayrdma.replication.serde.awaitables import loading_into
-from rayrdma.replication.serde.conversion import uses_migrate
-from rayrdma.replication.serde.fitting import ClassChanges
-from rayrdma.replication.serde.linked import fill_links
+from rayrdma.framework.core.carry_over.older_code import frames_in
+from rayrdma.framework.core.carry_over.requirements import Requirements
+from rayrdma.framework.core.carry_over.successors import Removed
+from rayrdma.framework.core.coroutines.endless import never_returns
+from rayrdma.framework.core.coroutines.event_loop.loop import ReplicatedLoop
+from rayrdma.framework.core.coroutines.event_loop.origins import Origin
+from rayrdma.framework.core.coroutines.event_loop.tasks import Task, close_coroutine
+from rayrdma.framework.core.coroutines.frames import layout
+from rayrdma.framework.core.coroutines.frames.capture import find_obstacles
+from rayrdma.framework.core.coroutines.rounds import is_between_rounds
+from rayrdma.framework.core.coroutines.scheduler import Scheduler
+from rayrdma.framework.core.serde.awaitables import loading_into
+from rayrdma.framework.core.serde.conversion import uses_migrate
+from rayrdma.framework.core.serde.fitting import ClassChanges
+from rayrdma.framework.core.serde.linked import fill_links
+from rayrdma.model.errors import UsageError
 
 
 class CarryOver(NamedTuple):

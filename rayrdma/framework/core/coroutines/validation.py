@@ -8,16 +8,16 @@ from typing import Any, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
+from rayrdma.framework.core.coroutines.comparison import Fingerprint, fingerprint
+from rayrdma.framework.core.coroutines.event_loop.loop import ReplicatedLoop
+from rayrdma.framework.core.coroutines.event_loop.origins import Origin, TheActor
+from rayrdma.framework.core.coroutines.event_loop.tasks import Task
+from rayrdma.framework.core.coroutines.image import Image, parked, with_origins
+from rayrdma.framework.core.coroutines.scheduler import Scheduler
+from rayrdma.framework.core.serde.digest import digest
+from rayrdma.framework.core.serde.state import portable_pieces
+from rayrdma.framework.core.serde.values import find_lost_part
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.coroutines.comparison import Fingerprint, fingerprint
-from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.coroutines.event_loop.origins import Origin, TheActor
-from rayrdma.replication.coroutines.event_loop.tasks import Task
-from rayrdma.replication.coroutines.image import Image, parked, with_origins
-from rayrdma.replication.coroutines.scheduler import Scheduler
-from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.state import portable_pieces
-from rayrdma.replication.serde.values import find_lost_part
 
 MAX_SUSPECTED_METHODS = 8
 """Up to this many methods are run again one by one, to find the one whose waiting changes the state."""

@@ -13,12 +13,12 @@ from types import CoroutineType, FunctionType, GeneratorType, ModuleType
 from typing import Any
 from weakref import getweakrefcount, ref
 
-from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.coroutines.event_loop.origins import Origin
-from rayrdma.replication.coroutines.event_loop.tasks import Task, state_of
-from rayrdma.replication.serde.awaitables import user_variables
-from rayrdma.replication.serde.finalizers import has_users_finalizer
-from rayrdma.replication.serde.state import has_own_finalizer
+from rayrdma.framework.core.coroutines.event_loop.loop import ReplicatedLoop
+from rayrdma.framework.core.coroutines.event_loop.origins import Origin
+from rayrdma.framework.core.coroutines.event_loop.tasks import Task, state_of
+from rayrdma.framework.core.serde.awaitables import user_variables
+from rayrdma.framework.core.serde.finalizers import has_users_finalizer
+from rayrdma.framework.core.serde.state import has_own_finalizer
 
 MAX_OBJECTS = 500
 """How many objects `reachable_from` looks into."""

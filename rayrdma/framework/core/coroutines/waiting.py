@@ -6,13 +6,13 @@ import gc
 from types import AsyncGeneratorType, FrameType
 from typing import Any
 
-from rayrdma.replication.coroutines.comparison import live_callbacks
-from rayrdma.replication.coroutines.event_loop.tasks import Task
-from rayrdma.replication.coroutines.frames.contents import may_hold_its_locals
-from rayrdma.replication.coroutines.frames.liveness import FRAME_ATTRIBUTES
-from rayrdma.replication.serde.awaitables import is_waiter
-from rayrdma.replication.serde.references import Reference
-from rayrdma.replication.serde.tracebacks import module_of
+from rayrdma.framework.core.coroutines.comparison import live_callbacks
+from rayrdma.framework.core.coroutines.event_loop.tasks import Task
+from rayrdma.framework.core.coroutines.frames.contents import may_hold_its_locals
+from rayrdma.framework.core.coroutines.frames.liveness import FRAME_ATTRIBUTES
+from rayrdma.framework.core.serde.awaitables import is_waiter
+from rayrdma.framework.core.serde.references import Reference
+from rayrdma.framework.core.serde.tracebacks import module_of
 
 _AWAITED = {"cr_frame": "cr_await", "gi_frame": "gi_yieldfrom", "ag_frame": "ag_await"}
 _TASK_VARIABLES = {"_wait": "fs", "wait_for": "fut", "TaskGroup.__aexit__": "self", "TaskGroup._aexit": "self"}

@@ -16,9 +16,7 @@ from functools import partial
 from itertools import islice
 from typing import Any, NamedTuple
 
-from rayrdma.model.errors import EnvironmentProblem, UsageError
-from rayrdma.replication.blobs.blob import NewBlob
-from rayrdma.replication.consensus.entries import (
+from rayrdma.framework.core.consensus.entries import (
     COMPARE,
     DIGEST,
     DIGEST_RESULT,
@@ -30,23 +28,25 @@ from rayrdma.replication.consensus.entries import (
     MemorySet,
     Outcome,
 )
-from rayrdma.replication.consensus.interface import BackgroundCall
-from rayrdma.replication.executor.budget import WorkBudget
-from rayrdma.replication.executor.commands import (
+from rayrdma.framework.core.consensus.interface import BackgroundCall
+from rayrdma.framework.core.executor.budget import WorkBudget
+from rayrdma.framework.core.executor.commands import (
     COSTLY_CHECK_BYTES,
     Actors,
     Attempt,
     refusal,
 )
-from rayrdma.replication.executor.deferred_digest import DeferredDigest
-from rayrdma.replication.executor.follower import Follower, read_report
-from rayrdma.replication.executor.follower_trials import FailedTrial, FollowerTrials
-from rayrdma.replication.executor.second_replay import Compared, SecondReplay
-from rayrdma.replication.executor.trial_schedule import TryingFollower
-from rayrdma.replication.pools.markers import ExecutionMarkers
-from rayrdma.replication.serde.values import dump
-from rayrdma.replication.state_machine.execution import Execution, StrayThreads, Watch
-from rayrdma.replication.state_machine.verifier import Difference
+from rayrdma.framework.core.executor.deferred_digest import DeferredDigest
+from rayrdma.framework.core.executor.follower import Follower, read_report
+from rayrdma.framework.core.executor.follower_trials import FailedTrial, FollowerTrials
+from rayrdma.framework.core.executor.second_replay import Compared, SecondReplay
+from rayrdma.framework.core.executor.trial_schedule import TryingFollower
+from rayrdma.framework.core.pools.markers import ExecutionMarkers
+from rayrdma.framework.core.serde.values import dump
+from rayrdma.framework.core.state_machine.execution import Execution, StrayThreads, Watch
+from rayrdma.framework.core.state_machine.verifier import Difference
+from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.transports.blobs.blob import NewBlob
 from rayrdma.version import DIGEST_FORMAT
 
 MAX_CALL_DIGEST_BYTES = 1 << 16

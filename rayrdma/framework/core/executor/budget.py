@@ -9,7 +9,7 @@ import math
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from rayrdma.replication.serde.digest import WorkMeter
+from rayrdma.framework.core.serde.digest import WorkMeter
 
 TIME_DIVISOR = 200
 """The work takes at most one part in this many of the log time."""

@@ -9,13 +9,13 @@ waiting workflows. A pool counts the calls to one class together, and a new lead
 
 from __future__ import annotations
 
-from rayrdma.replication.consensus.interface import Call
-from rayrdma.replication.executor.budget import OVERHEAD_NS, TIME_DIVISOR
-from rayrdma.replication.executor.commands import COSTLY_CHECK_BYTES, MethodInfo
-from rayrdma.replication.serde.calls import NO_ARGUMENTS, error_in, largest_number
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.background_copy import INSTANCE_COST_BYTES, is_slow_to_check
-from rayrdma.replication.state_machine.unit import PICKLE_NS_PER_BYTE
+from rayrdma.framework.core.consensus.interface import Call
+from rayrdma.framework.core.executor.budget import OVERHEAD_NS, TIME_DIVISOR
+from rayrdma.framework.core.executor.commands import COSTLY_CHECK_BYTES, MethodInfo
+from rayrdma.framework.core.serde.calls import NO_ARGUMENTS, error_in, largest_number
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.background_copy import INSTANCE_COST_BYTES, is_slow_to_check
+from rayrdma.framework.core.state_machine.unit import PICKLE_NS_PER_BYTE
 
 SIZE_MARGIN_BYTES = 1536
 """A call that may bring the state this close to its limit is checked."""

@@ -6,12 +6,12 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TypeAlias
 
+from rayrdma.framework.core.consensus.interface import REFUSE, Call
+from rayrdma.framework.core.coroutines.protocol import StateNotCopyable
+from rayrdma.framework.core.state_machine.dry_run import pack_refusal
+from rayrdma.framework.core.state_machine.outbox_records import OUTBOX_PREFIX
+from rayrdma.framework.core.state_machine.verifier import MethodNames
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.interface import REFUSE, Call
-from rayrdma.replication.coroutines.protocol import StateNotCopyable
-from rayrdma.replication.state_machine.dry_run import pack_refusal
-from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
-from rayrdma.replication.state_machine.verifier import MethodNames
 
 HAS_EFFECT = "_has_effect"
 """The attribute of a refusal that says whether the command has done I/O outside a step, which must not be repeated."""

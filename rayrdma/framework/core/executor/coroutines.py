@@ -10,33 +10,41 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from rayrdma.framework.core.consensus.entries import Command, MemorySet, Outcome
+from rayrdma.framework.core.consensus.interface import (
+    CALL_RESULTS,
+    SETTLE,
+    SHOW_CALLS,
+    TICK,
+    Call,
+    Moment,
+    StateTooLarge,
+)
+from rayrdma.framework.core.consensus.sessions import OWN_SESSION, POSITIONS_PER_SLOT
+from rayrdma.framework.core.coroutines.back_pressure import BackPressure
+from rayrdma.framework.core.coroutines.blame import StepMarker, Steps
+from rayrdma.framework.core.coroutines.event_loop.tasks import Task
+from rayrdma.framework.core.coroutines.image import Image
+from rayrdma.framework.core.coroutines.machine import CoroutineMachine
+from rayrdma.framework.core.coroutines.planner import STATE_NEEDED, Planner
+from rayrdma.framework.core.coroutines.protocol import CallSuspended, StateNotCopyable, Tick, read_tick
+from rayrdma.framework.core.coroutines.triage import READY, Refusal
+from rayrdma.framework.core.executor.auditor import SUSPECT_SEPARATOR, Host
+from rayrdma.framework.core.executor.commands import HAS_EFFECT, Actors, MethodInfo, Replaced, refusal
+from rayrdma.framework.core.executor.follower import LOST_RESULT
+from rayrdma.framework.core.executor.savepoint import Saved, Savepoint
+from rayrdma.framework.core.executor.stand_alone import ITSELF, SavedState, StandAloneExecutor
+from rayrdma.framework.core.executor.trial import reproduces
+from rayrdma.framework.core.serde.calls import pack_exception, raised_in
+from rayrdma.framework.core.serde.instance import load_state, pack_state
+from rayrdma.framework.core.serde.values import load
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.background_copy import copy_cost
+from rayrdma.framework.core.state_machine.outbox import Outbox
+from rayrdma.framework.core.state_machine.outbox_records import OUTBOX_PREFIX, WITHDRAW
+from rayrdma.framework.core.state_machine.outcomes import LOOP_COMMANDS, StateDigester, method_names
+from rayrdma.framework.core.state_machine.verifier import Difference
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.entries import Command, MemorySet, Outcome
-from rayrdma.replication.consensus.interface import CALL_RESULTS, SETTLE, SHOW_CALLS, TICK, Call, Moment, StateTooLarge
-from rayrdma.replication.consensus.sessions import OWN_SESSION, POSITIONS_PER_SLOT
-from rayrdma.replication.coroutines.back_pressure import BackPressure
-from rayrdma.replication.coroutines.blame import StepMarker, Steps
-from rayrdma.replication.coroutines.event_loop.tasks import Task
-from rayrdma.replication.coroutines.image import Image
-from rayrdma.replication.coroutines.machine import CoroutineMachine
-from rayrdma.replication.coroutines.planner import STATE_NEEDED, Planner
-from rayrdma.replication.coroutines.protocol import CallSuspended, StateNotCopyable, Tick, read_tick
-from rayrdma.replication.coroutines.triage import READY, Refusal
-from rayrdma.replication.executor.auditor import SUSPECT_SEPARATOR, Host
-from rayrdma.replication.executor.commands import HAS_EFFECT, Actors, MethodInfo, Replaced, refusal
-from rayrdma.replication.executor.follower import LOST_RESULT
-from rayrdma.replication.executor.savepoint import Saved, Savepoint
-from rayrdma.replication.executor.stand_alone import ITSELF, SavedState, StandAloneExecutor
-from rayrdma.replication.executor.trial import reproduces
-from rayrdma.replication.serde.calls import pack_exception, raised_in
-from rayrdma.replication.serde.instance import load_state, pack_state
-from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.background_copy import copy_cost
-from rayrdma.replication.state_machine.outbox import Outbox
-from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, WITHDRAW
-from rayrdma.replication.state_machine.outcomes import LOOP_COMMANDS, StateDigester, method_names
-from rayrdma.replication.state_machine.verifier import Difference
 
 MAX_TRIAL_TAIL_COMMANDS = 256
 """A command gets no trial if the copy would first have to replay more commands than this."""

@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from rayrdma.replication.consensus.entries import COMPARE, Audit, Outcome
-from rayrdma.replication.consensus.interface import BackgroundCall
-from rayrdma.replication.serde.values import dump_state
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.verifier import Difference
+from rayrdma.framework.core.consensus.entries import COMPARE, Audit, Outcome
+from rayrdma.framework.core.consensus.interface import BackgroundCall
+from rayrdma.framework.core.serde.values import dump_state
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.verifier import Difference
 
 
 def digest_with_cost(machine: ActorMachine, measures_size: bool) -> bytes:

@@ -40,9 +40,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from rayrdma.model.errors import UsageError
-from rayrdma.model.regions import UNLIMITED_BYTES
-from rayrdma.replication.consensus.entries import (
+from rayrdma.framework.core.consensus.entries import (
     Batch,
     Command,
     Configure,
@@ -53,7 +51,7 @@ from rayrdma.replication.consensus.entries import (
     Request,
     Sample,
 )
-from rayrdma.replication.consensus.interface import (
+from rayrdma.framework.core.consensus.interface import (
     ACCEPT_STATE,
     REFUSE,
     SETTLE,
@@ -62,10 +60,10 @@ from rayrdma.replication.consensus.interface import (
     Call,
     Moment,
 )
-from rayrdma.replication.consensus.sessions import POSITIONS_PER_SLOT, Sessions, replaced
-from rayrdma.replication.coroutines.planner import Planner
-from rayrdma.replication.executor.auditor import NO_FINDINGS, Auditor, Host, StateDiverged
-from rayrdma.replication.executor.commands import (
+from rayrdma.framework.core.consensus.sessions import POSITIONS_PER_SLOT, Sessions, replaced
+from rayrdma.framework.core.coroutines.planner import Planner
+from rayrdma.framework.core.executor.auditor import NO_FINDINGS, Auditor, Host, StateDiverged
+from rayrdma.framework.core.executor.commands import (
     ACTING_MESSAGE,
     COSTLY_CHECK_BYTES,
     HAS_EFFECT,
@@ -79,16 +77,18 @@ from rayrdma.replication.executor.commands import (
     refusal,
     refusal_after_io,
 )
-from rayrdma.replication.executor.savepoint import Savepoint
-from rayrdma.replication.executor.trial import TRIAL_DIFFERS
-from rayrdma.replication.serde.calls import NO_ARGUMENTS, error_in, pack, pack_exception
-from rayrdma.replication.serde.sets import has_own_set
-from rayrdma.replication.serde.values import check_copyable
-from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES
-from rayrdma.replication.state_machine.execution import THREAD_REMEDY, StrayThreads
-from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
-from rayrdma.replication.state_machine.outcomes import outcome_of, with_all_results
-from rayrdma.replication.state_machine.step_inputs import weight_of
+from rayrdma.framework.core.executor.savepoint import Savepoint
+from rayrdma.framework.core.executor.trial import TRIAL_DIFFERS
+from rayrdma.framework.core.serde.calls import NO_ARGUMENTS, error_in, pack, pack_exception
+from rayrdma.framework.core.serde.sets import has_own_set
+from rayrdma.framework.core.serde.values import check_copyable
+from rayrdma.framework.core.state_machine.background_copy import MIN_BACKGROUND_BYTES
+from rayrdma.framework.core.state_machine.execution import THREAD_REMEDY, StrayThreads
+from rayrdma.framework.core.state_machine.outbox_records import OUTBOX_PREFIX
+from rayrdma.framework.core.state_machine.outcomes import outcome_of, with_all_results
+from rayrdma.framework.core.state_machine.step_inputs import weight_of
+from rayrdma.model.errors import UsageError
+from rayrdma.model.regions import UNLIMITED_BYTES
 
 MAX_SHARED_SLOT_STATE_BYTES = 1 << 12
 """A method that has logged a larger state than this gets a slot to itself, so that a batch never holds many states."""

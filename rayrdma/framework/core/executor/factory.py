@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import Any
 
-from rayrdma.replication.consensus.entries import MemorySet
-from rayrdma.replication.coroutines.machine import CoroutineMachine
-from rayrdma.replication.executor.auditor import BACKGROUND_BYTES_PER_S, BACKGROUND_TIMEOUT_S, Host
-from rayrdma.replication.executor.coroutines import CoroutineExecutor
-from rayrdma.replication.executor.executor import Executor
-from rayrdma.replication.executor.pooled import PoolExecutor
-from rayrdma.replication.executor.stand_alone import StandAloneExecutor
-from rayrdma.replication.pools.pool_machine import Pool
-from rayrdma.replication.state_machine.atomic import AtomicMachine
+from rayrdma.framework.core.consensus.entries import MemorySet
+from rayrdma.framework.core.coroutines.machine import CoroutineMachine
+from rayrdma.framework.core.executor.auditor import BACKGROUND_BYTES_PER_S, BACKGROUND_TIMEOUT_S, Host
+from rayrdma.framework.core.executor.coroutines import CoroutineExecutor
+from rayrdma.framework.core.executor.executor import Executor
+from rayrdma.framework.core.executor.pooled import PoolExecutor
+from rayrdma.framework.core.executor.stand_alone import StandAloneExecutor
+from rayrdma.framework.core.pools.pool_machine import Pool
+from rayrdma.framework.core.state_machine.atomic import AtomicMachine
 
 NO_HOST = Host()
 

@@ -11,9 +11,7 @@ from zlib import crc32
 
 import msgspec
 
-from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.model.regions import Record
-from rayrdma.replication.consensus.entries import (
+from rayrdma.framework.core.consensus.entries import (
     COMPARE,
     DIGEST_RESULT,
     DISPUTE,
@@ -25,21 +23,23 @@ from rayrdma.replication.consensus.entries import (
     Outcome,
     Sample,
 )
-from rayrdma.replication.consensus.expired_sessions import ExpiredSessions
-from rayrdma.replication.consensus.formats import FORMAT_WITH_CALLS, FORMAT_WITH_OUTCOMES
-from rayrdma.replication.consensus.interface import BackgroundCall, Call, Moment
-from rayrdma.replication.consensus.sessions import Sessions
-from rayrdma.replication.executor.commands import Actors, MethodInfo
-from rayrdma.replication.executor.deferred_digest import Comparison, DeferredDigest
-from rayrdma.replication.executor.follower_trials import FailedTrial, FollowerTrials
-from rayrdma.replication.executor.second_replay import Compared
-from rayrdma.replication.serde.array_digests import old_array_digests
-from rayrdma.replication.serde.calls import pack_exception
-from rayrdma.replication.serde.digest import digest_of_picklable_parts
-from rayrdma.replication.state_machine.execution import Execution
-from rayrdma.replication.state_machine.outcomes import first_error
-from rayrdma.replication.state_machine.step_inputs import weight_of
-from rayrdma.replication.state_machine.verifier import Difference, Replayed, Verifier
+from rayrdma.framework.core.consensus.expired_sessions import ExpiredSessions
+from rayrdma.framework.core.consensus.interface import BackgroundCall, Call, Moment
+from rayrdma.framework.core.consensus.sessions import Sessions
+from rayrdma.framework.core.executor.commands import Actors, MethodInfo
+from rayrdma.framework.core.executor.deferred_digest import Comparison, DeferredDigest
+from rayrdma.framework.core.executor.follower_trials import FailedTrial, FollowerTrials
+from rayrdma.framework.core.executor.second_replay import Compared
+from rayrdma.framework.core.serde.array_digests import old_array_digests
+from rayrdma.framework.core.serde.calls import pack_exception
+from rayrdma.framework.core.serde.digest import digest_of_picklable_parts
+from rayrdma.framework.core.state_machine.execution import Execution
+from rayrdma.framework.core.state_machine.outcomes import first_error
+from rayrdma.framework.core.state_machine.step_inputs import weight_of
+from rayrdma.framework.core.state_machine.verifier import Difference, Replayed, Verifier
+from rayrdma.framework.earlier.formats import FORMAT_WITH_CALLS, FORMAT_WITH_OUTCOMES
+from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.model.regions import Record
 
 MAX_FINDINGS = 256
 LOST_RESULT = pack_exception(

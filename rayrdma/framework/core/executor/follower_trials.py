@@ -10,10 +10,10 @@ from collections import deque
 from collections.abc import Callable, Container, Iterable
 from typing import NamedTuple, TypeAlias
 
-from rayrdma.replication.consensus.entries import Finding
-from rayrdma.replication.consensus.interface import BackgroundCall
-from rayrdma.replication.executor.commands import MethodInfo
-from rayrdma.replication.executor.trial import TRIAL_DIFFERS
+from rayrdma.framework.core.consensus.entries import Finding
+from rayrdma.framework.core.consensus.interface import BackgroundCall
+from rayrdma.framework.core.executor.commands import MethodInfo
+from rayrdma.framework.core.executor.trial import TRIAL_DIFFERS
 
 PASSED, DIFFERS = b"passed", b"differs"
 

@@ -9,19 +9,17 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
-from rayrdma.model.errors import UsageError
-from rayrdma.model.regions import UNLIMITED_BYTES
-from rayrdma.replication.consensus.interface import TRANSACTION, UPGRADE, Call, CodeUnavailable, StateTooLarge
-from rayrdma.replication.executor import check_policy
-from rayrdma.replication.executor.commands import (
+from rayrdma.framework.core.consensus.interface import TRANSACTION, UPGRADE, Call, CodeUnavailable, StateTooLarge
+from rayrdma.framework.core.executor import check_policy
+from rayrdma.framework.core.executor.commands import (
     MethodInfo,
     Replaced,
     refusal,
 )
-from rayrdma.replication.executor.savepoint import Saved, Savepoint
-from rayrdma.replication.executor.trial import copy_for_trial, reproduces
-from rayrdma.replication.pools.member_record import MemberRecord, read_class, read_record
-from rayrdma.replication.pools.member_table import (
+from rayrdma.framework.core.executor.savepoint import Saved, Savepoint
+from rayrdma.framework.core.executor.trial import copy_for_trial, reproduces
+from rayrdma.framework.core.pools.member_record import MemberRecord, read_class, read_record
+from rayrdma.framework.core.pools.member_table import (
     EXECUTE_TIMEOUT_S,
     LOAD_MEMBER_TIMEOUT_S,
     MAX_MEMBER_BYTES,
@@ -29,14 +27,16 @@ from rayrdma.replication.pools.member_table import (
     MISSING_IN_POOL_MARKER,
     size_to_measure_at,
 )
-from rayrdma.replication.pools.members import Member
-from rayrdma.replication.pools.pool_machine import START_MOVE, Pool
-from rayrdma.replication.serde.calls import may_import, pack, small_object_bytes
-from rayrdma.replication.serde.instance import load_state
-from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.outbox import Outbox
-from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
-from rayrdma.replication.state_machine.outcomes import StateDigester
+from rayrdma.framework.core.pools.members import Member
+from rayrdma.framework.core.pools.pool_machine import START_MOVE, Pool
+from rayrdma.framework.core.serde.calls import may_import, pack, small_object_bytes
+from rayrdma.framework.core.serde.instance import load_state
+from rayrdma.framework.core.serde.values import load
+from rayrdma.framework.core.state_machine.outbox import Outbox
+from rayrdma.framework.core.state_machine.outbox_records import OUTBOX_PREFIX
+from rayrdma.framework.core.state_machine.outcomes import StateDigester
+from rayrdma.model.errors import UsageError
+from rayrdma.model.regions import UNLIMITED_BYTES
 
 TOO_LARGE_REASON = f"it has grown to more than {MAX_MEMBER_BYTES >> 20} MB"
 MIN_POOL_LIMIT_FOR_MOVES_BYTES = 256 << 20

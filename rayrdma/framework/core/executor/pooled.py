@@ -13,11 +13,8 @@ from typing import Any
 
 import msgspec
 
-from rayrdma.model.errors import EnvironmentProblem, UsageError
-from rayrdma.model.regions import ENCODE
-from rayrdma.replication.blobs.records import encode_record, record_decoder
-from rayrdma.replication.consensus.entries import DIGEST_RESULT, Audit, Command, MemorySet, Outcome
-from rayrdma.replication.consensus.interface import (
+from rayrdma.framework.core.consensus.entries import DIGEST_RESULT, Audit, Command, MemorySet, Outcome
+from rayrdma.framework.core.consensus.interface import (
     ACCEPT_STATE,
     CLASS_VERSION,
     READ_MOMENT,
@@ -30,10 +27,10 @@ from rayrdma.replication.consensus.interface import (
     Moment,
     StateTooLarge,
 )
-from rayrdma.replication.consensus.sessions import replaced
-from rayrdma.replication.executor.auditor import Host
-from rayrdma.replication.executor.check_policy import CHEAP_CHECK_BYTES, is_cheap
-from rayrdma.replication.executor.commands import (
+from rayrdma.framework.core.consensus.sessions import replaced
+from rayrdma.framework.core.executor.auditor import Host
+from rayrdma.framework.core.executor.check_policy import CHEAP_CHECK_BYTES, is_cheap
+from rayrdma.framework.core.executor.commands import (
     Actors,
     MethodInfo,
     Replaced,
@@ -42,22 +39,21 @@ from rayrdma.replication.executor.commands import (
     fatal_call_refusal,
     refusal,
 )
-from rayrdma.replication.executor.deferred_digest import digest_with_cost
-from rayrdma.replication.executor.executor import Executor
-from rayrdma.replication.executor.member_checks import (
+from rayrdma.framework.core.executor.deferred_digest import digest_with_cost
+from rayrdma.framework.core.executor.executor import Executor
+from rayrdma.framework.core.executor.member_checks import (
     TOO_LARGE_REASON,
     CheckedMember,
     MemberChecks,
     is_oversized,
     missing_module_refusal,
 )
-from rayrdma.replication.executor.old_moves import DIVERT_SESSION, replay_diversion
-from rayrdma.replication.executor.savepoint import Savepoint
-from rayrdma.replication.pools.markers import ExecutionMarkers
-from rayrdma.replication.pools.member_record import MemberRecord
-from rayrdma.replication.pools.member_table import LOAD_MEMBER_TIMEOUT_S, MAX_MEMBER_BYTES
-from rayrdma.replication.pools.members import Member, not_in_pool_error
-from rayrdma.replication.pools.pool_machine import (
+from rayrdma.framework.core.executor.savepoint import Savepoint
+from rayrdma.framework.core.pools.markers import ExecutionMarkers
+from rayrdma.framework.core.pools.member_record import MemberRecord
+from rayrdma.framework.core.pools.member_table import LOAD_MEMBER_TIMEOUT_S, MAX_MEMBER_BYTES
+from rayrdma.framework.core.pools.members import Member, not_in_pool_error
+from rayrdma.framework.core.pools.pool_machine import (
     CREATE_MEMBER,
     EXPIRE_MEMBER,
     EXPORT_MEMBER,
@@ -67,21 +63,25 @@ from rayrdma.replication.pools.pool_machine import (
     START_MOVE,
     Pool,
 )
-from rayrdma.replication.read_only.apparent_writes import seems_to_write
-from rayrdma.replication.read_only.read_checks import ReadChecks
-from rayrdma.replication.read_only.writing_lines import WritingLines
-from rayrdma.replication.serde.calls import error_in, may_import, pack, pack_exception
-from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.background_copy import copy_cost
-from rayrdma.replication.state_machine.methods import by_state_methods
-from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
-from rayrdma.replication.state_machine.outcomes import (
+from rayrdma.framework.core.read_only.apparent_writes import seems_to_write
+from rayrdma.framework.core.read_only.read_checks import ReadChecks
+from rayrdma.framework.core.read_only.writing_lines import WritingLines
+from rayrdma.framework.core.serde.calls import error_in, may_import, pack, pack_exception
+from rayrdma.framework.core.serde.values import load
+from rayrdma.framework.core.state_machine.background_copy import copy_cost
+from rayrdma.framework.core.state_machine.methods import by_state_methods
+from rayrdma.framework.core.state_machine.outbox_records import OUTBOX_PREFIX
+from rayrdma.framework.core.state_machine.outcomes import (
     ReplayDiffers,
     StateDigester,
     call_name,
     method_names,
     read_outcomes,
 )
+from rayrdma.framework.earlier.old_moves import DIVERT_SESSION, replay_diversion
+from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.model.regions import ENCODE
+from rayrdma.transports.blobs.records import encode_record, record_decoder
 
 MAX_KNOWN_METHODS = 4096
 

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 from typing import Generic, NamedTuple, Protocol, TypeVar
 
-from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.interface import REFUSE, Call
-from rayrdma.replication.executor.check_policy import record_check
-from rayrdma.replication.executor.commands import (
+from rayrdma.framework.core.consensus.interface import REFUSE, Call
+from rayrdma.framework.core.executor.check_policy import record_check
+from rayrdma.framework.core.executor.commands import (
     MethodInfo,
     Replaced,
     not_executed,
     refusal,
     still_uncopyable,
 )
-from rayrdma.replication.serde.calls import error_in, pack, raised_in
-from rayrdma.replication.serde.refusals import watch_losses
-from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
-from rayrdma.replication.state_machine.outcomes import LOOP_COMMANDS, StateDigester
+from rayrdma.framework.core.serde.calls import error_in, pack, raised_in
+from rayrdma.framework.core.serde.refusals import watch_losses
+from rayrdma.framework.core.state_machine.outbox_records import OUTBOX_PREFIX
+from rayrdma.framework.core.state_machine.outcomes import LOOP_COMMANDS, StateDigester
+from rayrdma.model.errors import UsageError
 
 S = TypeVar("S")
 

@@ -10,9 +10,9 @@ import math
 from collections.abc import Mapping, Sequence
 from itertools import islice
 
+from rayrdma.framework.core.consensus.entries import COMPARE, DISPUTE, Audit, Finding
+from rayrdma.framework.core.state_machine.verifier import MethodNames
 from rayrdma.model.regions import Record
-from rayrdma.replication.consensus.entries import COMPARE, DISPUTE, Audit, Finding
-from rayrdma.replication.state_machine.verifier import MethodNames
 
 MAX_AUDITS_PER_SLOT = 256
 FOLLOWER_TIMEOUT_NS = 5_000_000_000

@@ -9,9 +9,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from rayrdma.model.errors import UsageError
-from rayrdma.replication.blobs.records import encode_record, record_decoder
-from rayrdma.replication.consensus.entries import (
+from rayrdma.framework.core.consensus.entries import (
     Audit,
     Batch,
     Command,
@@ -20,7 +18,7 @@ from rayrdma.replication.consensus.entries import (
     Request,
     Upgraded,
 )
-from rayrdma.replication.consensus.interface import (
+from rayrdma.framework.core.consensus.interface import (
     CLASS_VERSION,
     HUGE_SNAPSHOT_BYTES,
     READ_MOMENT,
@@ -34,12 +32,12 @@ from rayrdma.replication.consensus.interface import (
     Moment,
     StateTooLarge,
 )
-from rayrdma.replication.consensus.sessions import Sessions, replaced
-from rayrdma.replication.consensus.snapshots import RENEWAL_SIZE_FACTOR
-from rayrdma.replication.coroutines.image import Image
-from rayrdma.replication.executor import check_policy
-from rayrdma.replication.executor.auditor import Host
-from rayrdma.replication.executor.commands import (
+from rayrdma.framework.core.consensus.sessions import Sessions, replaced
+from rayrdma.framework.core.consensus.snapshots import RENEWAL_SIZE_FACTOR
+from rayrdma.framework.core.coroutines.image import Image
+from rayrdma.framework.core.executor import check_policy
+from rayrdma.framework.core.executor.auditor import Host
+from rayrdma.framework.core.executor.commands import (
     Actors,
     MethodInfo,
     Replaced,
@@ -47,34 +45,36 @@ from rayrdma.replication.executor.commands import (
     fatal_call_refusal,
     refusal,
 )
-from rayrdma.replication.executor.deferred_digest import digest_with_cost
-from rayrdma.replication.executor.executor import Executor, estimate_lifetime_ns
-from rayrdma.replication.executor.old_moves import CATCH_UP, replay_catch_up
-from rayrdma.replication.executor.savepoint import Saved, Savepoint
-from rayrdma.replication.executor.trial import copy_for_trial, reproduces
-from rayrdma.replication.inspection.calls import read_calls
-from rayrdma.replication.inspection.state import read_state
-from rayrdma.replication.pools.markers import ExecutionMarkers
-from rayrdma.replication.read_only.apparent_writes import seems_to_write
-from rayrdma.replication.read_only.read_checks import ReadChecks
-from rayrdma.replication.serde.calls import may_import, pack_exception
-from rayrdma.replication.serde.finalizers import FINALIZER_TIMEOUT_S
-from rayrdma.replication.serde.instance import load_state, pack_loadable_state, pack_state
-from rayrdma.replication.serde.state import is_smaller
-from rayrdma.replication.serde.values import dump, load
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.atomic import AtomicMachine
-from rayrdma.replication.state_machine.background_copy import (
+from rayrdma.framework.core.executor.deferred_digest import digest_with_cost
+from rayrdma.framework.core.executor.executor import Executor, estimate_lifetime_ns
+from rayrdma.framework.core.executor.savepoint import Saved, Savepoint
+from rayrdma.framework.core.executor.trial import copy_for_trial, reproduces
+from rayrdma.framework.core.inspection.calls import read_calls
+from rayrdma.framework.core.inspection.state import read_state
+from rayrdma.framework.core.pools.markers import ExecutionMarkers
+from rayrdma.framework.core.read_only.apparent_writes import seems_to_write
+from rayrdma.framework.core.read_only.read_checks import ReadChecks
+from rayrdma.framework.core.serde.calls import may_import, pack_exception
+from rayrdma.framework.core.serde.finalizers import FINALIZER_TIMEOUT_S
+from rayrdma.framework.core.serde.instance import load_state, pack_loadable_state, pack_state
+from rayrdma.framework.core.serde.state import is_smaller
+from rayrdma.framework.core.serde.values import dump, load
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.atomic import AtomicMachine
+from rayrdma.framework.core.state_machine.background_copy import (
     INSTANCE_COST_BYTES,
     MIN_BACKGROUND_BYTES,
     copy_cost,
     is_slow_to_pickle,
 )
-from rayrdma.replication.state_machine.dry_run import pack_refusal
-from rayrdma.replication.state_machine.methods import by_state_methods, is_marked_read_only
-from rayrdma.replication.state_machine.outbox import Outbox
-from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, REPLY, read_command
-from rayrdma.replication.state_machine.outcomes import StateDigester, call_name, method_names
+from rayrdma.framework.core.state_machine.dry_run import pack_refusal
+from rayrdma.framework.core.state_machine.methods import by_state_methods, is_marked_read_only
+from rayrdma.framework.core.state_machine.outbox import Outbox
+from rayrdma.framework.core.state_machine.outbox_records import OUTBOX_PREFIX, REPLY, read_command
+from rayrdma.framework.core.state_machine.outcomes import StateDigester, call_name, method_names
+from rayrdma.framework.earlier.old_moves import CATCH_UP, replay_catch_up
+from rayrdma.model.errors import UsageError
+from rayrdma.transports.blobs.records import encode_record, record_decoder
 from rayrdma.version import DIGEST_FORMAT
 
 ITSELF: Actors = ("",)

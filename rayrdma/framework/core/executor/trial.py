@@ -11,12 +11,12 @@ from itertools import chain, repeat
 from operator import indexOf
 from typing import Any
 
-from rayrdma.replication.consensus.interface import Call
-from rayrdma.replication.serde.sets import MAX_SEARCHED_PARTS, sets_in
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.atomic import AtomicMachine
-from rayrdma.replication.state_machine.outbox import Outbox
-from rayrdma.replication.state_machine.outcomes import StateDigester, state_digest
+from rayrdma.framework.core.consensus.interface import Call
+from rayrdma.framework.core.serde.sets import MAX_SEARCHED_PARTS, sets_in
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.atomic import AtomicMachine
+from rayrdma.framework.core.state_machine.outbox import Outbox
+from rayrdma.framework.core.state_machine.outcomes import StateDigester, state_digest
 
 TABLE_GROWTH_FACTOR = 8
 """By what factor the hash table of a copy's set is enlarged, which changes the order of its elements."""

@@ -11,14 +11,14 @@ from collections.abc import Callable
 from functools import cache, partial
 from typing import Any
 
-from rayrdma.replication.consensus.entries import MemorySet, Sample
-from rayrdma.replication.consensus.interface import TRANSACTION, Call
-from rayrdma.replication.executor.commands import COSTLY_CHECK_BYTES, Actors, MethodInfo
-from rayrdma.replication.executor.follower import Follower
-from rayrdma.replication.executor.follower_trials import Verdict
-from rayrdma.replication.serde.sets import has_own_set
-from rayrdma.replication.state_machine.outcomes import StateDigester
-from rayrdma.replication.state_machine.verifier import MethodNames
+from rayrdma.framework.core.consensus.entries import MemorySet, Sample
+from rayrdma.framework.core.consensus.interface import TRANSACTION, Call
+from rayrdma.framework.core.executor.commands import COSTLY_CHECK_BYTES, Actors, MethodInfo
+from rayrdma.framework.core.executor.follower import Follower
+from rayrdma.framework.core.executor.follower_trials import Verdict
+from rayrdma.framework.core.serde.sets import has_own_set
+from rayrdma.framework.core.state_machine.outcomes import StateDigester
+from rayrdma.framework.core.state_machine.verifier import MethodNames
 
 REPEATED_TRIAL_BYTES = 8 << 20
 """How much large state a method's trials cover after its first, which may not have used the set."""

@@ -13,28 +13,36 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from rayrdma.replication.carry_over.older_code import older_version
-from rayrdma.replication.coroutines.by_id import task_with_id
-from rayrdma.replication.coroutines.call_table import CallOrigin, FailedCall
-from rayrdma.replication.coroutines.event_loop.tasks import Task
-from rayrdma.replication.coroutines.frames.liveness import is_read_later
-from rayrdma.replication.coroutines.named_calls import STEP_ID_PREFIX, NamedCall
-from rayrdma.replication.coroutines.protocol import CallCancelled
-from rayrdma.replication.coroutines.scheduler import Scheduler, given_name
-from rayrdma.replication.coroutines.waiting import (
+from rayrdma.framework.core.carry_over.older_code import older_version
+from rayrdma.framework.core.coroutines.by_id import task_with_id
+from rayrdma.framework.core.coroutines.call_table import CallOrigin, FailedCall
+from rayrdma.framework.core.coroutines.event_loop.tasks import Task
+from rayrdma.framework.core.coroutines.frames.liveness import is_read_later
+from rayrdma.framework.core.coroutines.named_calls import STEP_ID_PREFIX, NamedCall
+from rayrdma.framework.core.coroutines.protocol import CallCancelled
+from rayrdma.framework.core.coroutines.scheduler import Scheduler, given_name
+from rayrdma.framework.core.coroutines.waiting import (
     awaited_future,
     awaited_reference,
     awaited_tasks,
     stack_of,
     variables_of,
 )
-from rayrdma.replication.inspection.records import CANCELLED, CANCELLING, FAILED, FINISHED, WAITING, CallFrame, CallInfo
-from rayrdma.replication.inspection.state import MAX_ENTRIES, MAX_ENTRY_CHARS, MAX_VALUE_CHARS, respond
-from rayrdma.replication.inspection.steps import describe_steps, unawaited_steps
-from rayrdma.replication.inspection.values import describe
-from rayrdma.replication.serde.calls import error_in, raised_in, traceback_in, with_names
-from rayrdma.replication.serde.tracebacks import module_of, shortened, source_line
-from rayrdma.replication.serde.values import load_own
+from rayrdma.framework.core.inspection.records import (
+    CANCELLED,
+    CANCELLING,
+    FAILED,
+    FINISHED,
+    WAITING,
+    CallFrame,
+    CallInfo,
+)
+from rayrdma.framework.core.inspection.state import MAX_ENTRIES, MAX_ENTRY_CHARS, MAX_VALUE_CHARS, respond
+from rayrdma.framework.core.inspection.steps import describe_steps, unawaited_steps
+from rayrdma.framework.core.inspection.values import describe
+from rayrdma.framework.core.serde.calls import error_in, raised_in, traceback_in, with_names
+from rayrdma.framework.core.serde.tracebacks import module_of, shortened, source_line
+from rayrdma.framework.core.serde.values import load_own
 
 MAX_SHOWN_RESULT_BYTES = 1 << 18
 MAX_SHOWN_WAITS = 3

@@ -5,7 +5,7 @@ from __future__ import annotations
 import unicodedata
 from collections.abc import Iterable
 
-from rayrdma.replication.inspection.records import CANCELLING, FAILED, WAITING, CallInfo
+from rayrdma.framework.core.inspection.records import CANCELLING, FAILED, WAITING, CallInfo
 
 _RANKS = {FAILED: 0, CANCELLING: 1, WAITING: 2}
 JOINERS_AND_MARKS = "\u200c\u200d\u200e\u200f\u061c"

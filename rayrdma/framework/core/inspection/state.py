@@ -10,11 +10,11 @@ from typing import Any
 
 import msgspec
 
+from rayrdma.framework.core.inspection.values import attributes_of, container_type, describe, is_closed
+from rayrdma.framework.core.serde.calls import pack_exception
+from rayrdma.framework.core.serde.values import dump, load
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.inspection.values import attributes_of, container_type, describe, is_closed
-from rayrdma.replication.serde.calls import pack_exception
-from rayrdma.replication.serde.values import dump, load
 
 MAX_ENTRIES = 100
 MAX_ENTRY_CHARS = 200

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from rayrdma.replication.coroutines.named_calls import STEP_ID_PREFIX
-from rayrdma.replication.coroutines.scheduler import Scheduler
-from rayrdma.replication.coroutines.waiting import awaited_reference
-from rayrdma.replication.inspection.records import CANCELLING, WAITING, CallInfo
-from rayrdma.replication.state_machine.context import MethodContext, current_context, time_of_message_ns
+from rayrdma.framework.core.coroutines.named_calls import STEP_ID_PREFIX
+from rayrdma.framework.core.coroutines.scheduler import Scheduler
+from rayrdma.framework.core.coroutines.waiting import awaited_reference
+from rayrdma.framework.core.inspection.records import CANCELLING, WAITING, CallInfo
+from rayrdma.framework.core.state_machine.context import MethodContext, current_context, time_of_message_ns
 
 AWAITS_ITS_RESULT = "its own end; no coroutine awaits it"
 AWAITS_ITS_THREAD = "its thread, which nothing can interrupt"

@@ -67,7 +67,7 @@ def attributes_of(value: Any) -> Iterator[tuple[str, Any]]:
 def is_closed(value: Any) -> bool:
     """Return whether a value belongs to the runtime, so that its attributes are not shown."""
     module = str(type(value).__module__)
-    return _package_of(value) in _CLOSED_PACKAGES and not module.startswith("rayrdma.actors.replicated.primitives.")
+    return _package_of(value) in _CLOSED_PACKAGES and not module.startswith("rayrdma.framework.primitives.")
 
 
 def _shows(name: object) -> bool:

@@ -1,7 +1,7 @@
 """The stored form of a batch, and the replay of stored batches in a restore.
 
 A replay is reported if its exception, result or resulting state differs from the acknowledged execution (G1).
-A restore verifies commands exactly as a follower does: see `rayrdma.replication.executor.follower`.
+A restore verifies commands exactly as a follower does: see `rayrdma.framework.core.executor.follower`.
 """
 
 from __future__ import annotations
@@ -11,12 +11,12 @@ from typing import NamedTuple
 
 import msgspec
 
+from rayrdma.framework.core.consensus.entries import COMPARE, Audit, Batch, Command, Outcome, read_batch
+from rayrdma.framework.core.consensus.outages import Outages
+from rayrdma.framework.core.executor.auditor import Auditor
+from rayrdma.framework.earlier.formats import UNNUMBERED, check_format, command_format
 from rayrdma.model.regions import Record
-from rayrdma.replication.blobs.records import record_decoder
-from rayrdma.replication.consensus.entries import COMPARE, Audit, Batch, Command, Outcome, read_batch
-from rayrdma.replication.consensus.formats import UNNUMBERED, check_format, command_format
-from rayrdma.replication.consensus.outages import Outages
-from rayrdma.replication.executor.auditor import Auditor
+from rayrdma.transports.blobs.records import record_decoder
 from rayrdma.version import DIGEST_FORMAT
 
 

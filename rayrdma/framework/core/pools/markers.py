@@ -1,12 +1,12 @@
 """The interface through which a replica records whose code it is running, for the processes that outlive it.
 
 A *suspect* is a member that is due to be moved out of the pool, for example because
-its code has hung a process. Rule P4 is defined in `rayrdma.replication.pools.pool_machine`.
+its code has hung a process. Rule P4 is defined in `rayrdma.framework.core.pools.pool_machine`.
 """
 
 from __future__ import annotations
 
-from rayrdma.replication.coroutines.blame import Verdict
+from rayrdma.framework.core.coroutines.blame import Verdict
 
 
 class ExecutionMarkers:

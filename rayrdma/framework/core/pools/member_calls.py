@@ -7,8 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.consensus.interface import (
+from rayrdma.framework.core.consensus.interface import (
     CLASS_VERSION,
     READ_MOMENT,
     REFUSE,
@@ -18,19 +17,20 @@ from rayrdma.replication.consensus.interface import (
     CodeUnavailable,
     Moment,
 )
-from rayrdma.replication.inspection.calls import read_calls
-from rayrdma.replication.inspection.state import read_state
-from rayrdma.replication.pools.member_record import MemberRecord, read_class
-from rayrdma.replication.pools.member_table import MAX_LOADED_MEMBERS, MemberTable, NotHere
-from rayrdma.replication.pools.members import (
+from rayrdma.framework.core.inspection.calls import read_calls
+from rayrdma.framework.core.inspection.state import read_state
+from rayrdma.framework.core.pools.member_record import MemberRecord, read_class
+from rayrdma.framework.core.pools.member_table import MAX_LOADED_MEMBERS, MemberTable, NotHere
+from rayrdma.framework.core.pools.members import (
     Member,
     has_pooled_handle,
 )
-from rayrdma.replication.serde.calls import error_in, may_import, pack_exception
-from rayrdma.replication.serde.values import dump, load
-from rayrdma.replication.state_machine.methods import NoLongerReadOnly
-from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
-from rayrdma.replication.state_machine.outcomes import ReplayDiffers
+from rayrdma.framework.core.serde.calls import error_in, may_import, pack_exception
+from rayrdma.framework.core.serde.values import dump, load
+from rayrdma.framework.core.state_machine.methods import NoLongerReadOnly
+from rayrdma.framework.core.state_machine.outbox_records import OUTBOX_PREFIX
+from rayrdma.framework.core.state_machine.outcomes import ReplayDiffers
+from rayrdma.model.errors import EnvironmentProblem
 
 COMMANDS_PER_MAINTENANCE = 16
 """The number of commands between two maintenance checks, each of which may pickle or unload one member."""

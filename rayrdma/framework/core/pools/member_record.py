@@ -7,8 +7,8 @@ from hashlib import blake2b
 
 import msgspec
 
+from rayrdma.framework.core.consensus.interface import Moment
 from rayrdma.model.regions import Record
-from rayrdma.replication.consensus.interface import Moment
 
 
 class PooledClass(Record, frozen=True):

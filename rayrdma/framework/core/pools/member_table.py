@@ -13,27 +13,27 @@ from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from itertools import zip_longest
 
-from rayrdma.model.errors import RayrdmaError, UsageError
-from rayrdma.replication.consensus.interface import (
+from rayrdma.framework.core.consensus.interface import (
     UPGRADE,
     BackgroundCall,
     CodeUnavailable,
     Moment,
 )
-from rayrdma.replication.pools.markers import ExecutionMarkers
-from rayrdma.replication.pools.member_record import MemberRecord, PooledClass
-from rayrdma.replication.pools.members import (
+from rayrdma.framework.core.pools.markers import ExecutionMarkers
+from rayrdma.framework.core.pools.member_record import MemberRecord, PooledClass
+from rayrdma.framework.core.pools.members import (
     ClassLoader,
     Member,
     MemberGroup,
     has_pooled_handle,
 )
-from rayrdma.replication.serde.script_classes import explain_unloadable
-from rayrdma.replication.state_machine.actor_machine import lease_seconds_held
-from rayrdma.replication.state_machine.outbox import Outbox
-from rayrdma.replication.state_machine.outcomes import ReplayDiffers, call_name, read_outcomes
-from rayrdma.replication.state_machine.unit import MIN_HISTORY_BYTES, call_weight
-from rayrdma.replication.state_machine.verifier import Replayed, Verifier
+from rayrdma.framework.core.serde.script_classes import explain_unloadable
+from rayrdma.framework.core.state_machine.actor_machine import lease_seconds_held
+from rayrdma.framework.core.state_machine.outbox import Outbox
+from rayrdma.framework.core.state_machine.outcomes import ReplayDiffers, call_name, read_outcomes
+from rayrdma.framework.core.state_machine.unit import MIN_HISTORY_BYTES, call_weight
+from rayrdma.framework.core.state_machine.verifier import Replayed, Verifier
+from rayrdma.model.errors import RayrdmaError, UsageError
 
 CALL_DEADLINE_S = 2.0
 """How long the leader may take for a call or a read, by default, before the watchdog kills the process."""

@@ -3,7 +3,7 @@
 A member's *record* holds a pickle of its state, and the calls that it has executed since then are kept too. That is
 enough to roll back a transaction, and to snapshot the pool even if one member holds a value that cannot be pickled.
 
-The rules P4 to P6 are defined in `rayrdma.replication.pools.pool_machine`.
+The rules P4 to P6 are defined in `rayrdma.framework.core.pools.pool_machine`.
 """
 
 from __future__ import annotations
@@ -17,28 +17,29 @@ from typing import Any, Protocol, TypeAlias
 
 from msgspec.structs import replace
 
+from rayrdma.framework.core.consensus.interface import READ_MOMENT, BackgroundCall, CodeUnavailable, Moment
+from rayrdma.framework.core.pools.markers import ExecutionMarkers
+from rayrdma.framework.core.pools.member_record import MemberRecord, PooledClass, pooled_class_key, read_class
+from rayrdma.framework.core.serde.calls import MISSING_CODE_ERRORS, may_import
+from rayrdma.framework.core.serde.instance import load_state, pack_loadable_state, pack_state
+from rayrdma.framework.core.serde.instance import own_class as own_class  # stored pickles refer to it in this module
+from rayrdma.framework.core.serde.script_classes import explain_unloadable
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.background_copy import MIN_BACKGROUND_BYTES
+from rayrdma.framework.core.state_machine.earlier_code import ShippedVersions
+from rayrdma.framework.core.state_machine.execution import Execution
+from rayrdma.framework.core.state_machine.identity import identity_of
+from rayrdma.framework.core.state_machine.outbox import Outbox
+from rayrdma.framework.core.state_machine.outbox_records import Message, Outgoing, Receipt
+from rayrdma.framework.core.state_machine.unit import MIN_HISTORY_BYTES, ExecutionUnit, PastCall
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.blobs.pickles import without_buffers
-from rayrdma.replication.consensus.interface import READ_MOMENT, BackgroundCall, CodeUnavailable, Moment
-from rayrdma.replication.pools.markers import ExecutionMarkers
-from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, pooled_class_key, read_class
-from rayrdma.replication.serde.calls import MISSING_CODE_ERRORS, may_import
-from rayrdma.replication.serde.instance import load_state, pack_loadable_state, pack_state
-from rayrdma.replication.serde.instance import own_class as own_class  # stored pickles refer to it in this module
-from rayrdma.replication.serde.script_classes import explain_unloadable
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES
-from rayrdma.replication.state_machine.earlier_code import ShippedVersions
-from rayrdma.replication.state_machine.execution import Execution
-from rayrdma.replication.state_machine.identity import identity_of
-from rayrdma.replication.state_machine.outbox import Outbox
-from rayrdma.replication.state_machine.outbox_records import Message, Outgoing, Receipt
-from rayrdma.replication.state_machine.unit import MIN_HISTORY_BYTES, ExecutionUnit, PastCall
+from rayrdma.transports.blobs.pickles import without_buffers
 
-POOLED_REF_MODULE = b"rayrdma.actors.replicated.caller.refs.pooled_ref"
+POOLED_REF_MODULE = b"rayrdma.framework.caller.refs.pooled_ref"
 """The module name that appears in the pickle of a pooled actor's handle."""
 _POOLED_REF_MODULES = (
     POOLED_REF_MODULE,
+    b"rayrdma.actors.replicated.caller.refs.pooled_ref",
     b"rayrdma.actors.objects.refs.pooled_ref",
     b"rayrdma.actors.objects.member_info",
 )
@@ -57,7 +58,7 @@ def has_pooled_handle(pickled: bytes) -> bool:
     if len(pickled) <= _MIN_HANDLE_BYTES:
         return False
     pickled = without_buffers(pickled)  # the handles of a message or a transaction are inside a byte string
-    return pickled.find(b"rayrdma.actors.") >= 0 and any(module in pickled for module in _POOLED_REF_MODULES)
+    return pickled.find(b"rayrdma.") >= 0 and any(module in pickled for module in _POOLED_REF_MODULES)
 
 
 def not_in_pool_error(name: str) -> UsageError:

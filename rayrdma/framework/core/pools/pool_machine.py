@@ -31,20 +31,20 @@ from typing import Any
 
 import msgspec
 
+from rayrdma.framework.core.consensus.interface import CLASS_VERSION, REFUSE, TRANSACTION, CodeUnavailable, Moment
+from rayrdma.framework.core.consensus.invariants import InvariantBroken
+from rayrdma.framework.core.consensus.outages import downtime_ns
+from rayrdma.framework.core.pools.markers import ExecutionMarkers
+from rayrdma.framework.core.pools.member_calls import MemberCalls
+from rayrdma.framework.core.pools.member_record import MemberRecord, PooledClass, read_class, read_record
+from rayrdma.framework.core.pools.member_table import NotHere
+from rayrdma.framework.core.pools.members import ClassLoader
+from rayrdma.framework.core.serde.calls import NO_ARGUMENTS, pack_exception, unpack
+from rayrdma.framework.core.serde.finalizers import finalizers_of
+from rayrdma.framework.core.serde.values import dump, load
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE, Record
-from rayrdma.replication.blobs.records import encode_record, record_decoder
-from rayrdma.replication.consensus.interface import CLASS_VERSION, REFUSE, TRANSACTION, CodeUnavailable, Moment
-from rayrdma.replication.consensus.invariants import InvariantBroken
-from rayrdma.replication.consensus.outages import downtime_ns
-from rayrdma.replication.pools.markers import ExecutionMarkers
-from rayrdma.replication.pools.member_calls import MemberCalls
-from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, read_class, read_record
-from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.pools.members import ClassLoader
-from rayrdma.replication.serde.calls import NO_ARGUMENTS, pack_exception, unpack
-from rayrdma.replication.serde.finalizers import finalizers_of
-from rayrdma.replication.serde.values import dump, load
+from rayrdma.transports.blobs.records import encode_record, record_decoder
 
 CREATE_MEMBER, STOP_MEMBER, EXPIRE_MEMBER, LOCATE_MEMBER = "make", "stop", "expire", "where"
 START_MOVE, FINISH_MOVE, REPORT_MOVE_ERROR, REMOVE_EXPIRED, CLOSE_POOL = "move out", "moved", "stuck", "tidy", "close"

@@ -18,9 +18,9 @@ from itertools import islice, pairwise
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple, cast
 
+from rayrdma.framework.core.serde.paths import attributes_of
+from rayrdma.framework.core.serde.plain_data import is_of_library
 from rayrdma.model.source_location import is_library_file
-from rayrdma.replication.serde.paths import attributes_of
-from rayrdma.replication.serde.plain_data import is_of_library
 
 CHANGING_NAMES = frozenset(
     {"add", "append", "appendleft", "clear", "discard", "extend", "extendleft", "insert", "move_to_end", "pop"}

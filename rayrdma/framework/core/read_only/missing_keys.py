@@ -13,7 +13,7 @@ from sys import _getframe, getrefcount
 from types import FrameType
 from typing import Any
 
-from rayrdma.replication.serde.builtin_classes import set_member
+from rayrdma.framework.core.serde.builtin_classes import set_member
 
 Listener = Callable[[FrameType, object, int], None]
 """Gets the frame that looks the key up, the table, and its reference count. If it raises, the key is not added."""

@@ -12,8 +12,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from rayrdma.replication.consensus.interface import BackgroundCall
-from rayrdma.replication.read_only.writing_lines import WritingLines, find_writing_lines
+from rayrdma.framework.core.consensus.interface import BackgroundCall
+from rayrdma.framework.core.read_only.writing_lines import WritingLines, find_writing_lines
 
 MIN_RECHECK_CALLS = 1024
 """The due reads between the first and this one get no fork, because they follow each other too closely."""

@@ -9,8 +9,8 @@ from sys import modules
 from types import FunctionType, ModuleType
 from typing import Any
 
-from rayrdma.replication.serde.pickling import CloudPickler
-from rayrdma.replication.serde.state import state_pieces
+from rayrdma.framework.core.serde.pickling import CloudPickler
+from rayrdma.framework.core.serde.state import state_pieces
 
 
 def ids_in_state(instance: Any, ids: set[int]) -> set[int]:

@@ -23,8 +23,7 @@ from sys import getrefcount, gettrace
 from types import CodeType, FrameType
 from typing import Any, NamedTuple, TypeAlias, cast
 
-from rayrdma.model.source_location import is_library_file
-from rayrdma.replication.read_only.apparent_writes import (
+from rayrdma.framework.core.read_only.apparent_writes import (
     CHANGING_NAMES,
     LOOKUP_NAMES,
     Step,
@@ -33,14 +32,14 @@ from rayrdma.replication.read_only.apparent_writes import (
     steps_in,
     unknown_calls,
 )
-from rayrdma.replication.read_only.missing_keys import read_with_listener
-from rayrdma.replication.read_only.state_search import ids_in_state
-from rayrdma.replication.serde.calls import error_in
-from rayrdma.replication.serde.paths import attributes_of
-from rayrdma.replication.serde.plain_data import is_of_library
-from rayrdma.replication.serde.records import pickles_itself
-from rayrdma.replication.state_machine.context import current_context
-from rayrdma.replication.state_machine.events import (
+from rayrdma.framework.core.read_only.missing_keys import read_with_listener
+from rayrdma.framework.core.read_only.state_search import ids_in_state
+from rayrdma.framework.core.serde.calls import error_in
+from rayrdma.framework.core.serde.paths import attributes_of
+from rayrdma.framework.core.serde.plain_data import is_of_library
+from rayrdma.framework.core.serde.records import pickles_itself
+from rayrdma.framework.core.state_machine.context import current_context
+from rayrdma.framework.core.state_machine.events import (
     IS_LOST_IN_OVERFLOW,
     Hook,
     end_lines,
@@ -49,7 +48,8 @@ from rayrdma.replication.state_machine.events import (
     report_returns,
     run_with_hook,
 )
-from rayrdma.replication.state_machine.headroom import has_headroom
+from rayrdma.framework.core.state_machine.headroom import has_headroom
+from rayrdma.model.source_location import is_library_file
 
 Path: TypeAlias = tuple[str, ...]
 """How code has got a value: a variable's name or `_GLOBAL`, followed by attributes, `_ITEM`s and `_RESULT`s."""

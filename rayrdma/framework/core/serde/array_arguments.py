@@ -9,16 +9,16 @@ from contextlib import suppress
 from functools import lru_cache, partial
 from typing import Any
 
-from rayrdma.replication.blobs.pickles import Unpickler
-from rayrdma.replication.serde.arrow import is_arrow_array, reduce_arrow_array
-from rayrdma.replication.serde.finalizers import DISARMED_CLASSES, reduce_disarmed
-from rayrdma.replication.serde.payloads import MIN_PAYLOAD_BYTES
-from rayrdma.replication.serde.records import is_record, reduce_sent_model
-from rayrdma.replication.serde.references import RAY_REDUCERS, ray_reducer
-from rayrdma.replication.serde.refusals import LosesDetail
-from rayrdma.replication.serde.registered import has_serializer, reduce_sent
-from rayrdma.replication.serde.shared_arrays import bytes_at
-from rayrdma.replication.serde.tensors import new_storage, reduce_tensor
+from rayrdma.framework.core.serde.arrow import is_arrow_array, reduce_arrow_array
+from rayrdma.framework.core.serde.finalizers import DISARMED_CLASSES, reduce_disarmed
+from rayrdma.framework.core.serde.payloads import MIN_PAYLOAD_BYTES
+from rayrdma.framework.core.serde.records import is_record, reduce_sent_model
+from rayrdma.framework.core.serde.references import RAY_REDUCERS, ray_reducer
+from rayrdma.framework.core.serde.refusals import LosesDetail
+from rayrdma.framework.core.serde.registered import has_serializer, reduce_sent
+from rayrdma.framework.core.serde.shared_arrays import bytes_at
+from rayrdma.framework.core.serde.tensors import new_storage, reduce_tensor
+from rayrdma.transports.blobs.pickles import Unpickler
 
 COPYING_PROTOCOL = 4
 """The pickle protocol under which NumPy copies an array to bytes, and always loads it as writable."""

@@ -10,7 +10,7 @@ from typing import Any
 
 from xxhash import xxh3_128_hexdigest
 
-from rayrdma.replication.serde.digest import WorkMeter
+from rayrdma.framework.core.serde.digest import WorkMeter
 
 MIN_HASHED_BYTES = 1 << 18
 """The size from which an array is hashed that way. Digests are stored, so this must not follow `MIN_BLOB_BYTES`."""

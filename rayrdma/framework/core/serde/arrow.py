@@ -10,7 +10,7 @@ import sys
 from contextlib import suppress
 from typing import Any
 
-from rayrdma.replication.serde.early_pickles import imitates_release
+from rayrdma.framework.earlier.early_pickles import imitates_release
 
 MAX_SIZE_RATIO = 1.125
 """How much larger than its elements an array's buffers may be before it is copied. Buffers are often padded."""

@@ -1,6 +1,6 @@
 """Pickles asyncio's locks, queues, futures and tasks without the coroutines that wait for them.
 
-A restored coroutine waits again by itself (rule W3 in `rayrdma.replication.coroutines.machine`). Stored pickles refer
+A restored coroutine waits again by itself (rule W3 in `core.coroutines.machine`). Stored pickles refer
 to this module's public functions by name.
 """
 
@@ -15,11 +15,11 @@ from functools import partial
 from itertools import zip_longest
 from typing import Any
 
-from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop, Timer
-from rayrdma.replication.coroutines.event_loop.origins import Origin
-from rayrdma.replication.coroutines.event_loop.tasks import FinishedTask, Task, state_of
-from rayrdma.replication.serde.references import Reference
-from rayrdma.replication.serde.refusals import CannotKeep, is_tolerated, report_lost_part
+from rayrdma.framework.core.coroutines.event_loop.loop import ReplicatedLoop, Timer
+from rayrdma.framework.core.coroutines.event_loop.origins import Origin
+from rayrdma.framework.core.coroutines.event_loop.tasks import FinishedTask, Task, state_of
+from rayrdma.framework.core.serde.references import Reference
+from rayrdma.framework.core.serde.refusals import CannotKeep, is_tolerated, report_lost_part
 
 PRIMITIVE_TYPES = asyncio.Lock, asyncio.Event, asyncio.Condition, asyncio.Semaphore, asyncio.Queue, asyncio.Barrier
 LOOP_TYPES = asyncio.Future, ReplicatedLoop

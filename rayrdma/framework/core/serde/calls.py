@@ -14,18 +14,13 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from rayrdma.model.errors import EnvironmentProblem, RayrdmaError, UsageError
-from rayrdma.model.regions import ENCODE, Record
-from rayrdma.replication.blobs.blob import NewBlob
-from rayrdma.replication.blobs.bundle import as_bundle, is_bundle
-from rayrdma.replication.serde.added_fields import hashed_without
-from rayrdma.replication.serde.array_arguments import ARGUMENT_REDUCERS
-from rayrdma.replication.serde.enum_members import replays_a_release
-from rayrdma.replication.serde.payloads import mentions, ranges_without_payloads
-from rayrdma.replication.serde.records import repacking
-from rayrdma.replication.serde.script_classes import Misfit
-from rayrdma.replication.serde.tracebacks import attach_traceback, error_text, format_traceback, shortened
-from rayrdma.replication.serde.values import (
+from rayrdma.framework.core.serde.array_arguments import ARGUMENT_REDUCERS
+from rayrdma.framework.core.serde.enum_members import replays_a_release
+from rayrdma.framework.core.serde.payloads import mentions, ranges_without_payloads
+from rayrdma.framework.core.serde.records import repacking
+from rayrdma.framework.core.serde.script_classes import Misfit
+from rayrdma.framework.core.serde.tracebacks import attach_traceback, error_text, format_traceback, shortened
+from rayrdma.framework.core.serde.values import (
     MSGPACK_TYPES,
     PICKLE_PREFIX,
     PICKLE_PREFIXES,
@@ -34,6 +29,11 @@ from rayrdma.replication.serde.values import (
     load_own,
     load_received,
 )
+from rayrdma.framework.earlier.added_fields import hashed_without
+from rayrdma.model.errors import EnvironmentProblem, RayrdmaError, UsageError
+from rayrdma.model.regions import ENCODE, Record
+from rayrdma.transports.blobs.blob import NewBlob
+from rayrdma.transports.blobs.bundle import as_bundle, is_bundle
 
 NO_ARGUMENTS = ENCODE(((), {}))
 """The packed form of an empty argument list. All arguments that are packed as MessagePack share its first byte."""

@@ -14,10 +14,10 @@ from functools import lru_cache, reduce
 from types import ModuleType
 from typing import Any
 
-from rayrdma.replication.serde.definitions import is_by_value, shipped_parts
-from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.refusals import CannotKeep
-from rayrdma.replication.serde.sentinels import names_by_id
+from rayrdma.framework.core.serde.definitions import is_by_value, shipped_parts
+from rayrdma.framework.core.serde.digest import digest
+from rayrdma.framework.core.serde.refusals import CannotKeep
+from rayrdma.framework.core.serde.sentinels import names_by_id
 
 MAX_PATH_NAMES = 3
 """How many names may lead from a module to a variable, as in ``Service.tracing.request``."""

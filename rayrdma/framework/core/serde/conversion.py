@@ -21,17 +21,16 @@ from types import FunctionType, MethodType
 from typing import Any
 from weakref import WeakSet
 
-from rayrdma.model.errors import UsageError
-from rayrdma.replication.coroutines.event_loop.origins import name_of
-from rayrdma.replication.serde.definitions import is_importable
-from rayrdma.replication.serde.digest import HEAP_TYPE_FLAG
-from rayrdma.replication.serde.enum_members import join_flags, reduce_by_meaning
-from rayrdma.replication.serde.finalizers import disarm
-from rayrdma.replication.serde.fitting import ClassChanges, find_dropped, keeps_positions
-from rayrdma.replication.serde.paths import attributes_of
-from rayrdma.replication.serde.pickling import CloudPickler
-from rayrdma.replication.serde.records import fill_fields, set_state
-from rayrdma.replication.serde.script_classes import (
+from rayrdma.framework.core.coroutines.event_loop.origins import name_of
+from rayrdma.framework.core.serde.definitions import is_importable
+from rayrdma.framework.core.serde.digest import HEAP_TYPE_FLAG
+from rayrdma.framework.core.serde.enum_members import join_flags, reduce_by_meaning
+from rayrdma.framework.core.serde.finalizers import disarm
+from rayrdma.framework.core.serde.fitting import ClassChanges, find_dropped, keeps_positions
+from rayrdma.framework.core.serde.paths import attributes_of
+from rayrdma.framework.core.serde.pickling import CloudPickler
+from rayrdma.framework.core.serde.records import fill_fields, set_state
+from rayrdma.framework.core.serde.script_classes import (
     Misfit,
     MissingMember,
     find_member,
@@ -40,7 +39,8 @@ from rayrdma.replication.serde.script_classes import (
     reduce_by_name,
     successor_of,
 )
-from rayrdma.replication.serde.state import PICKLED_TYPES, state_pieces
+from rayrdma.framework.core.serde.state import PICKLED_TYPES, state_pieces
+from rayrdma.model.errors import UsageError
 
 
 class SerializedInstance:

@@ -10,7 +10,7 @@ from functools import lru_cache
 from operator import attrgetter
 from typing import Any, TypeAlias
 
-from rayrdma.replication.serde.refusals import refuse_lost_setting
+from rayrdma.framework.core.serde.refusals import refuse_lost_setting
 
 DECIMAL_ATTRIBUTE = "_rayrdma_decimal"
 """The instance attribute that holds the `Settings`, unless they are the default. Stored states contain this name."""

@@ -25,9 +25,9 @@ from itertools import accumulate, pairwise
 from types import CodeType, FunctionType, MemberDescriptorType, ModuleType
 from typing import Any, NamedTuple, TypeAlias
 
+from rayrdma.framework.core.serde.digest import MARSHAL_TYPES
+from rayrdma.framework.core.serde.paths import attributes_of
 from rayrdma.lazy_annotations import signature_of
-from rayrdma.replication.serde.digest import MARSHAL_TYPES
-from rayrdma.replication.serde.paths import attributes_of
 
 _CONSTRUCTORS = "__init__", "__post_init__", "__attrs_post_init__", "model_post_init"
 _IMMUTABLE_TYPES: tuple[Any, ...] = (*MARSHAL_TYPES, Decimal, Fraction, date, timedelta, range, Enum)

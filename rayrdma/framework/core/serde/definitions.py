@@ -12,9 +12,9 @@ from typing import Any, TypeVar
 
 import cloudpickle
 
+from rayrdma.framework.core.serde.digest import HEAP_TYPE_FLAG, decompose_part, digest
+from rayrdma.framework.core.serde.global_generators import METHOD_TYPES, reduce_generator_function
 from rayrdma.lazy_annotations import REDUCERS
-from rayrdma.replication.serde.digest import HEAP_TYPE_FLAG, decompose_part, digest
-from rayrdma.replication.serde.global_generators import METHOD_TYPES, reduce_generator_function
 
 _IGNORED_ATTRIBUTES = frozenset({
     "__annotations_cache__", "__builtins__", "__cached__", "__dict__", "__doc__", "__file__", "__firstlineno__",
@@ -73,7 +73,8 @@ def decompose_definition(part: Any, is_opened: Callable[[Any], bool] = is_by_val
     if isinstance(part, ModuleType):
         return "module", [part.__name__, *([defined_attributes(part)] if is_opened(part) else [])]
     if isinstance(part, type | FunctionType) and not is_opened(part):
-        return "name", [part.__module__, part.__qualname__]
+        is_own = str(part.__module__).startswith("rayrdma.")  # a stored digest must survive a move of our modules
+        return "name", ["rayrdma" if is_own else part.__module__, part.__qualname__]
     if isinstance(part, type):
         return "class", [part.__qualname__, type(part), part.__bases__, defined_attributes(part)]
     if isinstance(part, FunctionType):

@@ -29,19 +29,19 @@ from marshal import dumps
 from types import FunctionType, ModuleType
 from typing import Any, TypeAlias
 
-from rayrdma.replication.serde.added_fields import ADDED_FIELDS, EARLIER_FORMS, form_to_hash, without_added_fields
-from rayrdma.replication.serde.arrow import content_of, is_arrow_array
-from rayrdma.replication.serde.collector import without_collections
-from rayrdma.replication.serde.decimal_settings import DECIMAL_ATTRIBUTE
-from rayrdma.replication.serde.digest_kernel import digest_parts
-from rayrdma.replication.serde.early_pickles import imitates_release
-from rayrdma.replication.serde.global_generators import METHOD_TYPES, reduce_generator_function
-from rayrdma.replication.serde.pandas_objects import is_pandas
-from rayrdma.replication.serde.python_versions import as_in_oldest_python, differs_between_pythons
-from rayrdma.replication.serde.registered import has_serializer
-from rayrdma.replication.serde.state_parts import kept_content, reduce_if_needed, reducer_for
-from rayrdma.replication.serde.tracebacks import KEPT_TRACEBACK
-from rayrdma.replication.serde.views import VIEW_TYPES, reduce_view
+from rayrdma.framework.core.serde.arrow import content_of, is_arrow_array
+from rayrdma.framework.core.serde.collector import without_collections
+from rayrdma.framework.core.serde.decimal_settings import DECIMAL_ATTRIBUTE
+from rayrdma.framework.core.serde.digest_kernel import digest_parts
+from rayrdma.framework.core.serde.global_generators import METHOD_TYPES, reduce_generator_function
+from rayrdma.framework.core.serde.pandas_objects import is_pandas
+from rayrdma.framework.core.serde.python_versions import as_in_oldest_python, differs_between_pythons
+from rayrdma.framework.core.serde.registered import has_serializer
+from rayrdma.framework.core.serde.state_parts import kept_content, reduce_if_needed, reducer_for
+from rayrdma.framework.core.serde.tracebacks import KEPT_TRACEBACK
+from rayrdma.framework.core.serde.views import VIEW_TYPES, reduce_view
+from rayrdma.framework.earlier.added_fields import ADDED_FIELDS, EARLIER_FORMS, form_to_hash, without_added_fields
+from rayrdma.framework.earlier.early_pickles import imitates_release
 
 MARSHAL_TYPES = frozenset({int, float, complex, str, bytes, bool, type(None)})
 """The scalar types, which marshal serializes to the same bytes in every process."""

@@ -1,12 +1,12 @@
 /* Walks a value and refines the colours of its parts, as digest.py describes. digest_kernel.pyi has the interface.
 
-   Digests are stored, so every hashed byte is fixed. tests/replication/serde/reference_digest.py states the same
+   Digests are stored, so every hashed byte is fixed. tests/framework/core/serde/reference_digest.py states the same
    algorithm in Python. A function that returns a bool returns false if it has set an exception. */
 
 #include <stdbool.h>
 #include <stdlib.h>
 
-#include "../../transports/python_abi.h"
+#include "../../../transports/python_abi.h"
 #include "blake2b.h"
 
 /* More of the stable ABI. */

@@ -12,9 +12,9 @@ from functools import lru_cache, reduce
 from operator import or_
 from typing import Any
 
-from rayrdma.replication.serde.definitions import is_importable
-from rayrdma.replication.serde.references import RUNNING_METHOD
-from rayrdma.replication.serde.script_classes import (
+from rayrdma.framework.core.serde.definitions import is_importable
+from rayrdma.framework.core.serde.references import RUNNING_METHOD
+from rayrdma.framework.core.serde.script_classes import (
     assign_id,
     find_member,
     has_stable_id,

@@ -23,12 +23,12 @@ from typing import Any
 
 import cloudpickle
 
-from rayrdma.replication.serde.definitions import names_used_by
-from rayrdma.replication.serde.digest import decompose_part, digest, is_buffer
-from rayrdma.replication.serde.pickling import CloudPickler
-from rayrdma.replication.serde.plain_data import assigned_to_others, holds_plain_data, is_of_library
-from rayrdma.replication.serde.refusals import LosesDetail, report_lost_part
-from rayrdma.replication.serde.state_parts import LOCK_TYPES
+from rayrdma.framework.core.serde.definitions import names_used_by
+from rayrdma.framework.core.serde.digest import decompose_part, digest, is_buffer
+from rayrdma.framework.core.serde.pickling import CloudPickler
+from rayrdma.framework.core.serde.plain_data import assigned_to_others, holds_plain_data, is_of_library
+from rayrdma.framework.core.serde.refusals import LosesDetail, report_lost_part
+from rayrdma.framework.core.serde.state_parts import LOCK_TYPES
 
 _SCALAR_TYPES = type(None), bool, int, float, str, bytes
 _UNCHANGING_TYPES = (*_SCALAR_TYPES, type, Enum, FunctionType, ModuleType)

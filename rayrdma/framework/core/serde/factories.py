@@ -11,10 +11,10 @@ from functools import lru_cache
 from types import FrameType
 from typing import Any
 
-from rayrdma.replication.serde.declared import Default, fields_of, is_constant
-from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.references import IS_NEW_CALL, RECEIVER, RUNNING_METHOD
-from rayrdma.replication.serde.script_classes import Misfit
+from rayrdma.framework.core.serde.declared import Default, fields_of, is_constant
+from rayrdma.framework.core.serde.digest import digest
+from rayrdma.framework.core.serde.references import IS_NEW_CALL, RECEIVER, RUNNING_METHOD
+from rayrdma.framework.core.serde.script_classes import Misfit
 
 _VARYING_FUNCTIONS = frozenset(
     {"now", "utcnow", "today", "time", "time_ns", "monotonic", "monotonic_ns", "localtime", "gmtime", "strftime"}

@@ -14,10 +14,10 @@ from gc import is_finalized
 from typing import Any, TypeVar
 from weakref import WeakSet, finalize, getweakrefs, ref
 
+from rayrdma.framework.core.serde.local_values import forget
+from rayrdma.framework.core.serde.plain_data import is_of_library
 from rayrdma.interrupts import InterruptSafe
 from rayrdma.model.source_location import is_library_file
-from rayrdma.replication.serde.local_values import forget
-from rayrdma.replication.serde.plain_data import is_of_library
 
 T = TypeVar("T")
 

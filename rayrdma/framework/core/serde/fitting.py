@@ -12,7 +12,7 @@ from enum import Enum
 from inspect import getattr_static
 from typing import Any, NamedTuple
 
-from rayrdma.replication.serde.declared import (
+from rayrdma.framework.core.serde.declared import (
     Attribute,
     assign,
     constructor_parameters,
@@ -20,11 +20,11 @@ from rayrdma.replication.serde.declared import (
     has_class_default,
     values_of,
 )
-from rayrdma.replication.serde.factories import has_varying_default
-from rayrdma.replication.serde.paths import attributes_of
-from rayrdma.replication.serde.records import keeps_order, record_reducer
-from rayrdma.replication.serde.script_classes import positional_fields
-from rayrdma.replication.serde.started_tasks import new_task
+from rayrdma.framework.core.serde.factories import has_varying_default
+from rayrdma.framework.core.serde.paths import attributes_of
+from rayrdma.framework.core.serde.records import keeps_order, record_reducer
+from rayrdma.framework.core.serde.script_classes import positional_fields
+from rayrdma.framework.core.serde.started_tasks import new_task
 
 
 class _Change(NamedTuple):

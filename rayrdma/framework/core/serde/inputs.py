@@ -6,13 +6,13 @@ import pickle
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
+from rayrdma.framework.core.serde.array_arguments import RESULT_REDUCERS
+from rayrdma.framework.core.serde.calls import pack
+from rayrdma.framework.core.serde.pickling import Reduced
+from rayrdma.framework.core.serde.references import INPUTS, RECEIVER, SET_ASIDE, noting_pending
+from rayrdma.framework.core.serde.values import MSGPACK_TYPES, dump, load, load_received
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.blobs.blob import NewBlob
-from rayrdma.replication.serde.array_arguments import RESULT_REDUCERS
-from rayrdma.replication.serde.calls import pack
-from rayrdma.replication.serde.pickling import Reduced
-from rayrdma.replication.serde.references import INPUTS, RECEIVER, SET_ASIDE, noting_pending
-from rayrdma.replication.serde.values import MSGPACK_TYPES, dump, load, load_received
+from rayrdma.transports.blobs.blob import NewBlob
 
 
 class FailedInput(Exception):

@@ -8,16 +8,16 @@ from contextvars import ContextVar
 from functools import partial
 from typing import Any
 
-from rayrdma.replication.blobs.blob import NewBlob
-from rayrdma.replication.blobs.pickles import join_pickle
-from rayrdma.replication.serde import pickling
-from rayrdma.replication.serde.collector import without_collections
-from rayrdma.replication.serde.definitions import is_importable
-from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.load_check import checked_pickle
-from rayrdma.replication.serde.refusals import collecting_losses
-from rayrdma.replication.serde.state import PICKLERS
-from rayrdma.replication.serde.values import check_copyable, dump_state, load, load_own
+from rayrdma.framework.core.serde import pickling
+from rayrdma.framework.core.serde.collector import without_collections
+from rayrdma.framework.core.serde.definitions import is_importable
+from rayrdma.framework.core.serde.digest import digest
+from rayrdma.framework.core.serde.load_check import checked_pickle
+from rayrdma.framework.core.serde.refusals import collecting_losses
+from rayrdma.framework.core.serde.state import PICKLERS
+from rayrdma.framework.core.serde.values import check_copyable, dump_state, load, load_own
+from rayrdma.transports.blobs.blob import NewBlob
+from rayrdma.transports.blobs.pickles import join_pickle
 
 _LOADING_CLASS: ContextVar[type] = ContextVar("the class of the state that is loaded")
 

@@ -16,7 +16,7 @@ from typing import Any
 
 from cloudpickle import CloudPickler
 
-from rayrdma.replication.serde.refusals import CannotKeep
+from rayrdma.framework.core.serde.refusals import CannotKeep
 
 TALL_HEIGHT = 60
 """A part is *tall* if a path of this many references starts at it. Pickle copes with several times as many."""

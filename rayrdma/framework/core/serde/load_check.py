@@ -13,11 +13,11 @@ from types import MethodType
 from typing import Any
 from weakref import WeakSet
 
+from rayrdma.framework.core.serde.digest import PICKLE_HOOKS
+from rayrdma.framework.core.serde.registered import has_serializer
+from rayrdma.framework.core.serde.state import PICKLED_TYPES
+from rayrdma.framework.core.serde.values import check_loads, refusing_losses
 from rayrdma.process_state import per_process
-from rayrdma.replication.serde.digest import PICKLE_HOOKS
-from rayrdma.replication.serde.registered import has_serializer
-from rayrdma.replication.serde.state import PICKLED_TYPES
-from rayrdma.replication.serde.values import check_loads, refusing_losses
 
 _LOADING_HOOKS = PICKLE_HOOKS | {
     *("__new__", "__setstate__", "__getattr__", "__getattribute__", "__setattr__", "__hash__"),

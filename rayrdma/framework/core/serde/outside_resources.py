@@ -13,9 +13,9 @@ from functools import cache
 from types import FunctionType
 from typing import Any
 
-from rayrdma.replication.blobs.blob import PrivateMapping
-from rayrdma.replication.serde.definitions import names_used_by
-from rayrdma.replication.serde.refusals import CannotKeep, LosesDetail, is_tolerated
+from rayrdma.framework.core.serde.definitions import names_used_by
+from rayrdma.framework.core.serde.refusals import CannotKeep, LosesDetail, is_tolerated
+from rayrdma.transports.blobs.blob import PrivateMapping
 
 _DELETING_NAMES = {"rmtree"}, {"rmdir"}, {"unlink"}, {"os", "remove"}
 """A destructor that uses all the names of one of these sets deletes a file."""

@@ -9,7 +9,7 @@ import pickle
 import pickletools
 from collections.abc import Iterator
 
-from rayrdma.replication.blobs.bundle import BUNDLE_PREFIX, as_bundle
+from rayrdma.transports.blobs.bundle import BUNDLE_PREFIX, as_bundle
 
 MIN_PAYLOAD_BYTES = 1 << 16
 """The size from which a pickler writes a value outside its frames."""

@@ -20,18 +20,18 @@ from typing import Any, TypeAlias
 import cloudpickle
 from msgspec import Struct
 
+from rayrdma.framework.core.serde.arrow import is_arrow_array, reduce_arrow_array
+from rayrdma.framework.core.serde.context_variables import reduce_variable
+from rayrdma.framework.core.serde.definitions import is_by_value, is_importable
+from rayrdma.framework.core.serde.enum_members import reduce_member, reduce_module_member
+from rayrdma.framework.core.serde.global_generators import METHOD_TYPES, reduce_generator_function
+from rayrdma.framework.core.serde.records import record_reducer, reduce_record
+from rayrdma.framework.core.serde.registered import has_serializer, reduce_sent
+from rayrdma.framework.core.serde.script_classes import assign_id
+from rayrdma.framework.core.serde.struct_classes import with_struct_fields
 from rayrdma.lazy_annotations import REDUCERS, settle_annotations
-from rayrdma.replication.blobs.blob import NewBlob
-from rayrdma.replication.blobs.pickles import PickleFile, Unpickler
-from rayrdma.replication.serde.arrow import is_arrow_array, reduce_arrow_array
-from rayrdma.replication.serde.context_variables import reduce_variable
-from rayrdma.replication.serde.definitions import is_by_value, is_importable
-from rayrdma.replication.serde.enum_members import reduce_member, reduce_module_member
-from rayrdma.replication.serde.global_generators import METHOD_TYPES, reduce_generator_function
-from rayrdma.replication.serde.records import record_reducer, reduce_record
-from rayrdma.replication.serde.registered import has_serializer, reduce_sent
-from rayrdma.replication.serde.script_classes import assign_id
-from rayrdma.replication.serde.struct_classes import with_struct_fields
+from rayrdma.transports.blobs.blob import NewBlob
+from rayrdma.transports.blobs.pickles import PickleFile, Unpickler
 
 Reducers: TypeAlias = Mapping[type, Callable[[Any], Any] | None]
 

@@ -12,11 +12,11 @@ from itertools import pairwise
 from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, SimpleNamespace
 from typing import Any
 
-from rayrdma.replication.serde.definitions import is_importable, names_used_by
-from rayrdma.replication.serde.digest import MARSHAL_TYPES
-from rayrdma.replication.serde.script_classes import SCRIPT_MODULES
-from rayrdma.replication.serde.state_parts import LOCK_TYPES
-from rayrdma.replication.serde.views import VIEW_TYPES, reduce_view
+from rayrdma.framework.core.serde.definitions import is_importable, names_used_by
+from rayrdma.framework.core.serde.digest import MARSHAL_TYPES
+from rayrdma.framework.core.serde.script_classes import SCRIPT_MODULES
+from rayrdma.framework.core.serde.state_parts import LOCK_TYPES
+from rayrdma.framework.core.serde.views import VIEW_TYPES, reduce_view
 
 DATA_PACKAGES = frozenset(
     {"array", "collections", "datetime", "decimal", "fractions", "logging", "numpy", "pathlib", "random", "re"}

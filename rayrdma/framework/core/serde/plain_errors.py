@@ -13,13 +13,13 @@ from enum import Enum
 from types import BuiltinFunctionType, FunctionType, SimpleNamespace
 from typing import Any
 
-from rayrdma.replication.serde.calls import MethodError
-from rayrdma.replication.serde.extra_attributes import set_state_and_attributes
-from rayrdma.replication.serde.paths import attributes_of
-from rayrdma.replication.serde.pickling import CloudPickler, recreate_exception
-from rayrdma.replication.serde.plain_data import DATA_PACKAGES, is_of_library
-from rayrdma.replication.serde.tracebacks import error_text
-from rayrdma.replication.serde.values import dump, load_own
+from rayrdma.framework.core.serde.calls import MethodError
+from rayrdma.framework.core.serde.extra_attributes import set_state_and_attributes
+from rayrdma.framework.core.serde.paths import attributes_of
+from rayrdma.framework.core.serde.pickling import CloudPickler, recreate_exception
+from rayrdma.framework.core.serde.plain_data import DATA_PACKAGES, is_of_library
+from rayrdma.framework.core.serde.tracebacks import error_text
+from rayrdma.framework.core.serde.values import dump, load_own
 
 _PLAIN_PACKAGES = DATA_PACKAGES | {"builtins", "ipaddress", "pandas", "ray", "rayrdma"}
 

@@ -14,7 +14,7 @@ from contextvars import ContextVar
 from pathlib import PurePath
 from typing import Any
 
-from rayrdma.replication.serde.early_pickles import as_imitated
+from rayrdma.framework.earlier.early_pickles import as_imitated
 
 HAS_OTHER_PICKLES = sys.version_info >= (3, 12)
 ADDED_ATTRIBUTES: dict[type, dict[str, Any]] = (

@@ -26,8 +26,7 @@ from typing import Any, TypeAlias, get_args
 
 from msgspec import Struct
 
-from rayrdma.replication.blobs.pickles import Unpickler
-from rayrdma.replication.serde.declared import (
+from rayrdma.framework.core.serde.declared import (
     Attribute,
     assign,
     declared_attributes,
@@ -37,13 +36,14 @@ from rayrdma.replication.serde.declared import (
     may_stay_unset,
     values_of,
 )
-from rayrdma.replication.serde.digest import HEAP_TYPE_FLAG, PICKLE_HOOKS, cached_property_names, digest
-from rayrdma.replication.serde.enum_members import replays_a_release
-from rayrdma.replication.serde.factories import check_repeatable
-from rayrdma.replication.serde.references import IS_NEW_CALL, RECEIVER, RUNNING_METHOD
-from rayrdma.replication.serde.registered import has_serializer
-from rayrdma.replication.serde.script_classes import UPDATE_RECEIVER, Misfit, positional_fields
-from rayrdma.replication.serde.structs import has_post_init, new_struct
+from rayrdma.framework.core.serde.digest import HEAP_TYPE_FLAG, PICKLE_HOOKS, cached_property_names, digest
+from rayrdma.framework.core.serde.enum_members import replays_a_release
+from rayrdma.framework.core.serde.factories import check_repeatable
+from rayrdma.framework.core.serde.references import IS_NEW_CALL, RECEIVER, RUNNING_METHOD
+from rayrdma.framework.core.serde.registered import has_serializer
+from rayrdma.framework.core.serde.script_classes import UPDATE_RECEIVER, Misfit, positional_fields
+from rayrdma.framework.core.serde.structs import has_post_init, new_struct
+from rayrdma.transports.blobs.pickles import Unpickler
 
 Names: TypeAlias = tuple[str, ...]
 _RECORD_MARKS = "__dataclass_fields__", "__attrs_attrs__", "__pydantic_fields__"

@@ -7,9 +7,9 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from warnings import warn
 
+from rayrdma.framework.core.serde.references import RUNNING_METHOD
 from rayrdma.model.errors import UsageError
 from rayrdma.process_state import per_process
-from rayrdma.replication.serde.references import RUNNING_METHOD
 
 FORMAT_WITH_KEPT_SETTINGS = 8
 """Release 0.6.0. A command raises if its instance cannot keep the seed or the decimal context that it sets."""

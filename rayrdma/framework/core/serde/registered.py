@@ -23,9 +23,9 @@ from typing import Any, TypeAlias
 
 import cloudpickle
 
-from rayrdma.replication.serde.early_pickles import imitates_release
-from rayrdma.replication.serde.local_values import forget
-from rayrdma.replication.serde.references import ray_reducer
+from rayrdma.framework.core.serde.local_values import forget
+from rayrdma.framework.core.serde.references import ray_reducer
+from rayrdma.framework.earlier.early_pickles import imitates_release
 
 SERIALIZERS_ATTRIBUTE = "_rayrdma_serializers"
 

@@ -9,8 +9,8 @@ from operator import length_hint
 from typing import Any
 from zlib import crc32
 
-from rayrdma.replication.serde.array_digests import has_plain_elements
-from rayrdma.replication.serde.digest import MARSHAL_TYPES, MARSHAL_VERSION, MAX_ROUNDS, decompose_part, digest
+from rayrdma.framework.core.serde.array_digests import has_plain_elements
+from rayrdma.framework.core.serde.digest import MARSHAL_TYPES, MARSHAL_VERSION, MAX_ROUNDS, decompose_part, digest
 
 _CONTAINERS = frozenset({list, tuple, dict, set, frozenset})
 _BUILT_IN = _CONTAINERS | MARSHAL_TYPES

@@ -24,10 +24,15 @@ from typing import Any, TypeAlias
 from cloudpickle import cloudpickle
 from msgspec import Struct
 
-from rayrdma.replication.blobs.pickles import Unpickler
-from rayrdma.replication.serde.definitions import decompose_definition, defined_attributes, is_by_value, shipped_parts
-from rayrdma.replication.serde.digest import HEAP_TYPE_FLAG, digest
-from rayrdma.replication.serde.struct_classes import describe_struct
+from rayrdma.framework.core.serde.definitions import (
+    decompose_definition,
+    defined_attributes,
+    is_by_value,
+    shipped_parts,
+)
+from rayrdma.framework.core.serde.digest import HEAP_TYPE_FLAG, digest
+from rayrdma.framework.core.serde.struct_classes import describe_struct
+from rayrdma.transports.blobs.pickles import Unpickler
 
 CLASS_BY_VALUE = b"_make_skeleton_"
 """Occurs in every pickle that contains a class."""

@@ -18,18 +18,18 @@ from types import FunctionType
 from typing import Any
 from uuid import UUID
 
-from rayrdma.model.errors import UsageError
-from rayrdma.replication.serde.definitions import is_importable
-from rayrdma.replication.serde.digest import MARSHAL_TYPES
-from rayrdma.replication.serde.enum_members import convert_member, replays_a_release
-from rayrdma.replication.serde.records import check_key
-from rayrdma.replication.serde.script_classes import (
+from rayrdma.framework.core.serde.definitions import is_importable
+from rayrdma.framework.core.serde.digest import MARSHAL_TYPES
+from rayrdma.framework.core.serde.enum_members import convert_member, replays_a_release
+from rayrdma.framework.core.serde.records import check_key
+from rayrdma.framework.core.serde.script_classes import (
     SCRIPT_MODULES,
     has_stable_id,
     is_of_script,
     name_key,
     positional_fields,
 )
+from rayrdma.model.errors import UsageError
 
 CLASSES_ATTRIBUTE = "key_classes"
 """The attribute of a primitive's state that lists those classes, once a key has had one. Stored states contain it."""

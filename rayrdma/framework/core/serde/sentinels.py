@@ -17,8 +17,8 @@ from typing import Any, TypeAlias
 
 import cloudpickle
 
+from rayrdma.framework.core.serde.definitions import is_importable
 from rayrdma.process_state import per_process
-from rayrdma.replication.serde.definitions import is_importable
 
 Name: TypeAlias = tuple[str, str]
 """The name of a module or a class, and of a variable in it."""

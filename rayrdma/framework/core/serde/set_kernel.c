@@ -2,7 +2,7 @@
 
 #include <stdbool.h>
 
-#include "../../transports/python_abi.h"
+#include "../../../transports/python_abi.h"
 
 /* More of the stable ABI. */
 struct _object {

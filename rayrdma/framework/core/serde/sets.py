@@ -5,8 +5,8 @@ from __future__ import annotations
 from types import FunctionType, MethodType, ModuleType
 from typing import Any
 
-from rayrdma.replication.serde.awaitables import LOOP_TYPES
-from rayrdma.replication.serde.set_kernel import open_level
+from rayrdma.framework.core.serde.awaitables import LOOP_TYPES
+from rayrdma.framework.core.serde.set_kernel import open_level
 
 MAX_SEARCHED_PARTS = 200_000
 """How many containers and instances are opened. The search is breadth-first, and opens only whole levels."""

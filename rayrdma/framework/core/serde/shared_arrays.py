@@ -18,8 +18,8 @@ from types import SimpleNamespace
 from typing import Any
 from zlib import crc32
 
-from rayrdma.replication.blobs.blob import PrivateMapping
-from rayrdma.replication.serde.pandas_objects import arrays_inside
+from rayrdma.framework.core.serde.pandas_objects import arrays_inside
+from rayrdma.transports.blobs.blob import PrivateMapping
 
 MAX_COMPARED_ARRAYS = 256
 """Up to this many arrays that leave most of their block unused are checked for common elements, pair by pair."""

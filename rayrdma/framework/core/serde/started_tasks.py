@@ -7,7 +7,7 @@ from inspect import getattr_static, iscoroutinefunction, unwrap
 from itertools import accumulate, takewhile
 from types import CodeType, FunctionType
 
-from rayrdma.replication.serde.declared import Step, construction_code, steps_of
+from rayrdma.framework.core.serde.declared import Step, construction_code, steps_of
 
 _TASK_STARTERS = frozenset({"create_task", "ensure_future", "call_soon", "call_later", "call_at"})
 _NAMING_STEPS = "LOAD_GLOBAL", "LOAD_ATTR", "LOAD_METHOD"

@@ -17,47 +17,46 @@ from functools import partial
 from types import FunctionType, MethodType, SimpleNamespace
 from typing import Any
 
-from rayrdma.model.regions import Piece
-from rayrdma.replication.serde.arrow import is_arrow_array, reduce_arrow_array
-from rayrdma.replication.serde.awaitables import WithTasks
-from rayrdma.replication.serde.collector import without_collections
-from rayrdma.replication.serde.context_variables import reduce_variable
-from rayrdma.replication.serde.definitions import shipped_parts
-from rayrdma.replication.serde.extra_attributes import (
+from rayrdma.framework.core.serde.arrow import is_arrow_array, reduce_arrow_array
+from rayrdma.framework.core.serde.awaitables import WithTasks
+from rayrdma.framework.core.serde.collector import without_collections
+from rayrdma.framework.core.serde.context_variables import reduce_variable
+from rayrdma.framework.core.serde.definitions import shipped_parts
+from rayrdma.framework.core.serde.extra_attributes import (
     may_omit_attributes,
     reduce_with_omitted,
     with_attributes,
 )
-from rayrdma.replication.serde.finalizers import DISARMED_CLASSES, reduce_disarmed
-from rayrdma.replication.serde.linked import Flattened
-from rayrdma.replication.serde.outside_resources import (
+from rayrdma.framework.core.serde.finalizers import DISARMED_CLASSES, reduce_disarmed
+from rayrdma.framework.core.serde.linked import Flattened
+from rayrdma.framework.core.serde.outside_resources import (
     check_finalizer,
     check_not_mapped,
     deletes_files_when_collected,
     refuse_owner,
 )
-from rayrdma.replication.serde.pandas_objects import is_frame, is_pandas
-from rayrdma.replication.serde.paths import path_to
-from rayrdma.replication.serde.pickling import CloudPickler, Pickler, is_ordinary
-from rayrdma.replication.serde.plain_data import is_of_library
-from rayrdma.replication.serde.references import TASK_CHECKS
-from rayrdma.replication.serde.refusals import CannotKeep, Leak, LosesDetail, report_lost_part
-from rayrdma.replication.serde.registered import has_serializer
-from rayrdma.replication.serde.sentinels import (
+from rayrdma.framework.core.serde.pandas_objects import is_frame, is_pandas
+from rayrdma.framework.core.serde.paths import path_to
+from rayrdma.framework.core.serde.pickling import CloudPickler, Pickler, is_ordinary
+from rayrdma.framework.core.serde.plain_data import is_of_library
+from rayrdma.framework.core.serde.references import TASK_CHECKS
+from rayrdma.framework.core.serde.refusals import CannotKeep, Leak, LosesDetail, report_lost_part
+from rayrdma.framework.core.serde.registered import has_serializer
+from rayrdma.framework.core.serde.sentinels import (
     Name,
     is_compared_by_identity,
     may_be_sentinel,
     names_by_id,
     reduce_sentinel,
 )
-from rayrdma.replication.serde.shared_arrays import (
+from rayrdma.framework.core.serde.shared_arrays import (
     Blocks,
     bytearray_under,
     checksum_of,
     reduce_row,
     reduce_to_view_of,
 )
-from rayrdma.replication.serde.state_parts import (
+from rayrdma.framework.core.serde.state_parts import (
     Reducer,
     drops_attributes,
     rebound_variables,
@@ -66,8 +65,9 @@ from rayrdma.replication.serde.state_parts import (
     reduce_with_attributes,
     reducer_for,
 )
-from rayrdma.replication.serde.tensors import TensorStorage, new_storage
-from rayrdma.replication.serde.views import VIEW_TYPES, reduce_view, refuse_writable_memoryview
+from rayrdma.framework.core.serde.tensors import TensorStorage, new_storage
+from rayrdma.framework.core.serde.views import VIEW_TYPES, reduce_view, refuse_writable_memoryview
+from rayrdma.model.regions import Piece
 
 NewPickler = Callable[[Any, int], Any]
 """Creates a `Pickler` or a `CloudPickler`, given a file and a protocol."""

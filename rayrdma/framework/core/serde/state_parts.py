@@ -13,15 +13,15 @@ from io import TextIOWrapper
 from types import FunctionType
 from typing import Any
 
-from rayrdma.replication.coroutines.event_loop.origins import name_of
-from rayrdma.replication.serde.awaitables import awaitable_reducer, new_future
-from rayrdma.replication.serde.early_pickles import imitates_release
-from rayrdma.replication.serde.pandas_objects import is_pandas, pandas_content
-from rayrdma.replication.serde.python_versions import as_in_oldest_python
-from rayrdma.replication.serde.references import ray_reducer
-from rayrdma.replication.serde.refusals import CannotKeep, LosesDetail
-from rayrdma.replication.serde.registered import reduce_unpicklable
-from rayrdma.replication.serde.tensors import new_tensor, storage_content, tensor_content, torch_reducer
+from rayrdma.framework.core.coroutines.event_loop.origins import name_of
+from rayrdma.framework.core.serde.awaitables import awaitable_reducer, new_future
+from rayrdma.framework.core.serde.pandas_objects import is_pandas, pandas_content
+from rayrdma.framework.core.serde.python_versions import as_in_oldest_python
+from rayrdma.framework.core.serde.references import ray_reducer
+from rayrdma.framework.core.serde.refusals import CannotKeep, LosesDetail
+from rayrdma.framework.core.serde.registered import reduce_unpicklable
+from rayrdma.framework.core.serde.tensors import new_tensor, storage_content, tensor_content, torch_reducer
+from rayrdma.framework.earlier.early_pickles import imitates_release
 
 LOCK_TYPES: dict[type, bool] = {type(allocate_lock()): False, RLock: True}
 """Whether each kind of lock is reentrant. The simulation adds its own kinds."""

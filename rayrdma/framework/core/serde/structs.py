@@ -11,8 +11,8 @@ from typing import Any
 from msgspec import NODEFAULT, Struct
 from msgspec.structs import fields, force_setattr
 
-from rayrdma.replication.serde.declared import construction_code
-from rayrdma.replication.serde.script_classes import Misfit
+from rayrdma.framework.core.serde.declared import construction_code
+from rayrdma.framework.core.serde.script_classes import Misfit
 
 # A Struct has no __new__, and refuses that of `object`.
 _allocate = ctypes.PYFUNCTYPE(ctypes.py_object, ctypes.py_object, ctypes.c_ssize_t)(

@@ -12,8 +12,8 @@ from collections.abc import Callable
 from importlib import import_module
 from typing import Any
 
-from rayrdma.replication.serde.refusals import LosesDetail
-from rayrdma.replication.serde.shared_arrays import bytes_at
+from rayrdma.framework.core.serde.refusals import LosesDetail
+from rayrdma.framework.core.serde.shared_arrays import bytes_at
 
 _SCHEDULER_MARK = "_wrapped_by_lr_sched"
 """The attribute of the wrapper that a scheduler puts around an optimizer's ``step``, to check the order of calls."""

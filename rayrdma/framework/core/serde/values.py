@@ -16,29 +16,29 @@ from typing import Any, NamedTuple
 import cloudpickle
 import msgspec
 
+from rayrdma.framework.core.coroutines.event_loop.loop import ReplicatedLoop
+from rayrdma.framework.core.serde.awaitables import loading_into
+from rayrdma.framework.core.serde.collector import without_collections
+from rayrdma.framework.core.serde.definitions import is_importable, used_globals
+from rayrdma.framework.core.serde.digest import digest
+from rayrdma.framework.core.serde.enum_members import replays_a_release
+from rayrdma.framework.core.serde.pandas_objects import is_pandas
+from rayrdma.framework.core.serde.paths import named_parts
+from rayrdma.framework.core.serde.payloads import mentions
+from rayrdma.framework.core.serde.pickling import Pickler, Reducers, dumps, load_keeping_classes, recreate_exception
+from rayrdma.framework.core.serde.records import RecordUnpickler, fill_fields, is_primitive
+from rayrdma.framework.core.serde.references import RECEIVER
+from rayrdma.framework.core.serde.refusals import CannotKeep, Leak, collecting_losses, is_tolerated, report_loss
+from rayrdma.framework.core.serde.script_classes import CLASS_BY_VALUE, ReceivingUnpickler
+from rayrdma.framework.core.serde.state import PICKLERS, NestedTooDeeply, NewPickler, portable_pieces
+from rayrdma.framework.core.serde.state_parts import reducer_for
+from rayrdma.framework.earlier.old_pickles import load_repairing
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE, Piece
 from rayrdma.process_state import per_process
-from rayrdma.replication.blobs.blob import MIN_BLOB_BYTES, NewBlob
-from rayrdma.replication.blobs.bundle import BUNDLE_PREFIX, is_bundle
-from rayrdma.replication.blobs.pickles import Unpickler
-from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.serde.awaitables import loading_into
-from rayrdma.replication.serde.collector import without_collections
-from rayrdma.replication.serde.definitions import is_importable, used_globals
-from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.enum_members import replays_a_release
-from rayrdma.replication.serde.old_pickles import load_repairing
-from rayrdma.replication.serde.pandas_objects import is_pandas
-from rayrdma.replication.serde.paths import named_parts
-from rayrdma.replication.serde.payloads import mentions
-from rayrdma.replication.serde.pickling import Pickler, Reducers, dumps, load_keeping_classes, recreate_exception
-from rayrdma.replication.serde.records import RecordUnpickler, fill_fields, is_primitive
-from rayrdma.replication.serde.references import RECEIVER
-from rayrdma.replication.serde.refusals import CannotKeep, Leak, collecting_losses, is_tolerated, report_loss
-from rayrdma.replication.serde.script_classes import CLASS_BY_VALUE, ReceivingUnpickler
-from rayrdma.replication.serde.state import PICKLERS, NestedTooDeeply, NewPickler, portable_pieces
-from rayrdma.replication.serde.state_parts import reducer_for
+from rayrdma.transports.blobs.blob import MIN_BLOB_BYTES, NewBlob
+from rayrdma.transports.blobs.bundle import BUNDLE_PREFIX, is_bundle
+from rayrdma.transports.blobs.pickles import Unpickler
 
 MSGPACK_TYPES = frozenset({type(None), bool, int, float, str, bytes})
 """The types that MessagePack copies as faithfully as pickle does, in a quarter of the time."""

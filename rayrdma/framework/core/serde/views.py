@@ -8,7 +8,7 @@ from operator import methodcaller
 from types import MappingProxyType
 from typing import Any
 
-from rayrdma.replication.serde.refusals import LosesDetail
+from rayrdma.framework.core.serde.refusals import LosesDetail
 
 VIEW_TYPES: dict[type, str] = {
     MappingProxyType: "",

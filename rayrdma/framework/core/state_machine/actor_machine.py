@@ -1,7 +1,7 @@
 """The state machine of one replicated actor: a deterministic Python object whose methods are the log's commands.
 
 Every replica holds its own copy of the instance and calls the same methods in the same order. The copies stay equal as
-long as each method depends only on the instance, its arguments and its moment. `rayrdma.replication.executor` verifies
+long as each method depends only on the instance, its arguments and its moment. `core.executor` verifies
 that.
 
 A call's *moment* is its log timestamp and random seed. Reads are not logged, and have the special moment `READ_MOMENT`.
@@ -20,11 +20,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from rayrdma.model.errors import UsageError
-from rayrdma.model.regions import ENCODE
-from rayrdma.replication.blobs.pickles import join_pickle
-from rayrdma.replication.consensus.formats import FORMAT_WITH_OUTCOMES
-from rayrdma.replication.consensus.interface import (
+from rayrdma.framework.core.consensus.interface import (
     CALL_ID,
     CLASS_VERSION,
     HUGE_SNAPSHOT_BYTES,
@@ -35,11 +31,11 @@ from rayrdma.replication.consensus.interface import (
     CodeUnavailable,
     Moment,
 )
-from rayrdma.replication.consensus.invariants import InvariantBroken
-from rayrdma.replication.coroutines.event_loop.failed_frames import drop_tracebacks
-from rayrdma.replication.serde.array_arguments import DataUnpickler
-from rayrdma.replication.serde.array_digests import open_large_array
-from rayrdma.replication.serde.calls import (
+from rayrdma.framework.core.consensus.invariants import InvariantBroken
+from rayrdma.framework.core.coroutines.event_loop.failed_frames import drop_tracebacks
+from rayrdma.framework.core.serde.array_arguments import DataUnpickler
+from rayrdma.framework.core.serde.array_digests import open_large_array
+from rayrdma.framework.core.serde.calls import (
     MISSING_CODE_ERRORS,
     error_in,
     load_error_type,
@@ -49,15 +45,15 @@ from rayrdma.replication.serde.calls import (
     traceback_in,
     unpack,
 )
-from rayrdma.replication.serde.decimal_settings import ActorDecimals
-from rayrdma.replication.serde.digest import WorkMeter, cached_property_names, decompose_part, digest
-from rayrdma.replication.serde.finalizers import disarm
-from rayrdma.replication.serde.inputs import FailedInput, dump_result
-from rayrdma.replication.serde.payloads import MIN_PAYLOAD_BYTES, mentions
-from rayrdma.replication.serde.records import check_key
-from rayrdma.replication.serde.references import IS_NEW_CALL, Reference
-from rayrdma.replication.serde.script_classes import CLASS_BY_VALUE, Misfit, explain_unloadable
-from rayrdma.replication.serde.values import (
+from rayrdma.framework.core.serde.decimal_settings import ActorDecimals
+from rayrdma.framework.core.serde.digest import WorkMeter, cached_property_names, decompose_part, digest
+from rayrdma.framework.core.serde.finalizers import disarm
+from rayrdma.framework.core.serde.inputs import FailedInput, dump_result
+from rayrdma.framework.core.serde.payloads import MIN_PAYLOAD_BYTES, mentions
+from rayrdma.framework.core.serde.records import check_key
+from rayrdma.framework.core.serde.references import IS_NEW_CALL, Reference
+from rayrdma.framework.core.serde.script_classes import CLASS_BY_VALUE, Misfit, explain_unloadable
+from rayrdma.framework.core.serde.values import (
     MSGPACK_TYPES,
     check_copyable,
     check_loads,
@@ -67,15 +63,15 @@ from rayrdma.replication.serde.values import (
     load_received,
     load_snapshot,
 )
-from rayrdma.replication.state_machine.background_copy import Fork
-from rayrdma.replication.state_machine.context import enter_context, forbidden_call_error, leave_context
-from rayrdma.replication.state_machine.dry_run import Work, dry_run_read, pack_refusal
-from rayrdma.replication.state_machine.earlier_code import JOB_CODE, ShippedVersions
-from rayrdma.replication.state_machine.execution import Execution
-from rayrdma.replication.state_machine.interruption import find_interruption
-from rayrdma.replication.state_machine.methods import check_read_only, find_method, is_marked_read_only
-from rayrdma.replication.state_machine.outbox import MAX_MESSAGES_PER_DELIVERY, Outbox
-from rayrdma.replication.state_machine.outbox_records import (
+from rayrdma.framework.core.state_machine.background_copy import Fork
+from rayrdma.framework.core.state_machine.context import enter_context, forbidden_call_error, leave_context
+from rayrdma.framework.core.state_machine.dry_run import Work, dry_run_read, pack_refusal
+from rayrdma.framework.core.state_machine.earlier_code import JOB_CODE, ShippedVersions
+from rayrdma.framework.core.state_machine.execution import Execution
+from rayrdma.framework.core.state_machine.interruption import find_interruption
+from rayrdma.framework.core.state_machine.methods import check_read_only, find_method, is_marked_read_only
+from rayrdma.framework.core.state_machine.outbox import MAX_MESSAGES_PER_DELIVERY, Outbox
+from rayrdma.framework.core.state_machine.outbox_records import (
     ITSELF,
     OUTBOX_PREFIX,
     REPLY,
@@ -89,13 +85,17 @@ from rayrdma.replication.state_machine.outbox_records import (
     Settlement,
     read_command,
 )
-from rayrdma.replication.state_machine.outbox_upgrade import for_current_version
-from rayrdma.replication.state_machine.reference_table import ReferenceTable, find_references
-from rayrdma.replication.state_machine.snapshot_format import (
+from rayrdma.framework.core.state_machine.outbox_upgrade import for_current_version
+from rayrdma.framework.core.state_machine.reference_table import ReferenceTable, find_references
+from rayrdma.framework.core.state_machine.snapshot_format import (
     join_snapshot,
     split_snapshot,
 )
-from rayrdma.replication.state_machine.upgrade import VersionLoader, convert_state, load_no_version
+from rayrdma.framework.core.state_machine.upgrade import VersionLoader, convert_state, load_no_version
+from rayrdma.framework.earlier.formats import FORMAT_WITH_OUTCOMES
+from rayrdma.model.errors import UsageError
+from rayrdma.model.regions import ENCODE
+from rayrdma.transports.blobs.pickles import join_pickle
 from rayrdma.version import FORMAT
 
 

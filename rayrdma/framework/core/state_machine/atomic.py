@@ -8,18 +8,18 @@ from typing import Any
 
 from msgspec.structs import astuple
 
-from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.interface import READ_MOMENT, Moment
-from rayrdma.replication.serde.load_check import checked_pickle
-from rayrdma.replication.serde.values import load_snapshot
-from rayrdma.replication.state_machine.snapshot_format import join_snapshot
-from rayrdma.replication.state_machine.unit import (
+from rayrdma.framework.core.consensus.interface import READ_MOMENT, Moment
+from rayrdma.framework.core.serde.load_check import checked_pickle
+from rayrdma.framework.core.serde.values import load_snapshot
+from rayrdma.framework.core.state_machine.snapshot_format import join_snapshot
+from rayrdma.framework.core.state_machine.unit import (
     COMMANDS_PER_CHECKPOINT,
     MAX_HISTORY_BYTES,
     ExecutionUnit,
     PastCall,
     call_weight,
 )
+from rayrdma.model.errors import UsageError
 
 MIN_AGE_NS = 1_000_000_000
 AGE_NS_PER_BYTE = 500

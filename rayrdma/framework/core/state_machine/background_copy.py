@@ -10,13 +10,13 @@ from collections.abc import Callable, Iterable
 from types import FunctionType
 from typing import Any, NamedTuple, TypeAlias
 
-from rayrdma.replication.blobs.blob import MIN_BLOB_BYTES
-from rayrdma.replication.blobs.bundle import as_bundle, is_bundle
-from rayrdma.replication.blobs.records import encode_record, record_decoder
-from rayrdma.replication.consensus.interface import BackgroundCall
-from rayrdma.replication.serde.payloads import MIN_PAYLOAD_BYTES, ranges_without_payloads
-from rayrdma.replication.serde.pickling import Pickler
-from rayrdma.replication.serde.state import state_pieces
+from rayrdma.framework.core.consensus.interface import BackgroundCall
+from rayrdma.framework.core.serde.payloads import MIN_PAYLOAD_BYTES, ranges_without_payloads
+from rayrdma.framework.core.serde.pickling import Pickler
+from rayrdma.framework.core.serde.state import state_pieces
+from rayrdma.transports.blobs.blob import MIN_BLOB_BYTES
+from rayrdma.transports.blobs.bundle import as_bundle, is_bundle
+from rayrdma.transports.blobs.records import encode_record, record_decoder
 
 MIN_BACKGROUND_BYTES = 1 << 20
 """The state size from which a fork takes less time than pickling."""

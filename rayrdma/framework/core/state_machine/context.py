@@ -12,13 +12,13 @@ from random import Random
 from time import time
 from typing import Any, Protocol
 
+from rayrdma.framework.core.consensus.interface import READ_MOMENT, Moment
+from rayrdma.framework.core.serde.references import RUNNING_METHOD
+from rayrdma.framework.core.state_machine.execution import Execution
+from rayrdma.framework.core.state_machine.outbox import MAX_PENDING_MESSAGES, Outbox
+from rayrdma.framework.core.state_machine.outbox_records import Outgoing
+from rayrdma.framework.earlier.formats import FORMAT_WITH_CALLS, FORMAT_WITH_OUTCOMES, FORMAT_WITH_STEPS
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.formats import FORMAT_WITH_CALLS, FORMAT_WITH_OUTCOMES, FORMAT_WITH_STEPS
-from rayrdma.replication.consensus.interface import READ_MOMENT, Moment
-from rayrdma.replication.serde.references import RUNNING_METHOD
-from rayrdma.replication.state_machine.execution import Execution
-from rayrdma.replication.state_machine.outbox import MAX_PENDING_MESSAGES, Outbox
-from rayrdma.replication.state_machine.outbox_records import Outgoing
 
 
 class MethodContext(Protocol):

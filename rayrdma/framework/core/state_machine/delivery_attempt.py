@@ -2,7 +2,7 @@
 
 The dispatcher alternates `Collect`, which fetches messages from the sender and settles earlier receipts, and `Receive`,
 which executes them on the receiver. A final `Forget` lets the receiver drop its receipts. The rules M1 to M7 are
-defined in `rayrdma.replication.state_machine.outbox`.
+defined in `rayrdma.framework.core.state_machine.outbox`.
 """
 
 from __future__ import annotations
@@ -10,8 +10,7 @@ from __future__ import annotations
 from collections.abc import Generator, Sequence
 from typing import Any
 
-from rayrdma.model.regions import Record
-from rayrdma.replication.state_machine.outbox_records import (
+from rayrdma.framework.core.state_machine.outbox_records import (
     ITSELF,
     Collect,
     Forget,
@@ -19,6 +18,7 @@ from rayrdma.replication.state_machine.outbox_records import (
     Receive,
     Receiver,
 )
+from rayrdma.model.regions import Record
 
 
 class Outcome(Record, frozen=True):

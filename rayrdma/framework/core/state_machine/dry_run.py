@@ -10,12 +10,12 @@ from contextlib import AbstractContextManager, nullcontext
 from copy import copy
 from typing import Any, Protocol, TypeAlias
 
+from rayrdma.framework.core.consensus.interface import READ_MOMENT, StateMachine
+from rayrdma.framework.core.serde.calls import pack, pack_exception
+from rayrdma.framework.core.serde.digest import digest
+from rayrdma.framework.core.serde.paths import named_parts
+from rayrdma.framework.core.state_machine.execution import Execution
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.interface import READ_MOMENT, StateMachine
-from rayrdma.replication.serde.calls import pack, pack_exception
-from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.paths import named_parts
-from rayrdma.replication.state_machine.execution import Execution
 
 Work: TypeAlias = Callable[[], AbstractContextManager[None]]
 MAX_REFUSAL_BYTES = 1_000

@@ -7,11 +7,11 @@ from contextlib import AbstractContextManager, contextmanager
 from enum import Enum, auto
 from typing import Any, ClassVar, Protocol
 
-from rayrdma.replication.blobs.blob import NewBlob
-from rayrdma.replication.consensus.entries import StepInputs
-from rayrdma.replication.serde.digest import WorkMeter
-from rayrdma.replication.state_machine.outside_calls import CallNews
-from rayrdma.replication.state_machine.step_inputs import InputCursor
+from rayrdma.framework.core.consensus.entries import StepInputs
+from rayrdma.framework.core.serde.digest import WorkMeter
+from rayrdma.framework.core.state_machine.outside_calls import CallNews
+from rayrdma.framework.core.state_machine.step_inputs import InputCursor
+from rayrdma.transports.blobs.blob import NewBlob
 
 THREAD_REMEDY = (
     "join the thread, or turn its loop into an async method that awaits asyncio.sleep, and start that with "

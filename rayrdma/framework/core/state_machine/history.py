@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Generic, TypeVar
 
-from rayrdma.replication.state_machine.background_copy import BackgroundCopy
+from rayrdma.framework.core.state_machine.background_copy import BackgroundCopy
 
 C = TypeVar("C")
 

@@ -2,22 +2,22 @@
 
 A dispatcher may deliver a message more than once. The receiver keeps a *receipt* (the number and result) for each
 recent message, and returns that instead of executing the message again. A message is *in doubt* if an earlier delivery
-attempt may still deliver it. The rules M1 to M7 are defined in `rayrdma.replication.state_machine.outbox`.
+attempt may still deliver it. The rules M1 to M7 are defined in `rayrdma.framework.core.state_machine.outbox`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.consensus.invariants import InvariantBroken
-from rayrdma.replication.state_machine.outbox_records import (
+from rayrdma.framework.core.consensus.invariants import InvariantBroken
+from rayrdma.framework.core.state_machine.outbox_records import (
     Forget,
     Message,
     Receipt,
     Receive,
     failure_receipt,
 )
+from rayrdma.model.errors import EnvironmentProblem
 
 MAX_IDLE_SENDERS = 1_000
 """The maximum number of idle senders to remember after `Forget`.

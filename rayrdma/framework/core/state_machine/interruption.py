@@ -10,7 +10,7 @@ import sys
 from itertools import pairwise
 from traceback import walk_stack, walk_tb
 
-from rayrdma.replication.state_machine.step_inputs import InputMissing
+from rayrdma.framework.core.state_machine.step_inputs import InputMissing
 
 
 def find_interruption(error: BaseException) -> BaseException | None:

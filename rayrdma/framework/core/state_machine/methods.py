@@ -9,8 +9,8 @@ from itertools import compress
 from types import CodeType
 from typing import Any
 
+from rayrdma.framework.core.consensus.interface import CLASS_VERSION, REFUSE
 from rayrdma.model.errors import RayrdmaError
-from rayrdma.replication.consensus.interface import CLASS_VERSION, REFUSE
 
 READ_ONLY_MARKER = "_rayrdma_reads"
 """The attribute that ``@rayrdma.read`` sets on a read-only method. Stored classes have it, so it must never change."""

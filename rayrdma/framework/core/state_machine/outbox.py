@@ -43,12 +43,11 @@ from operator import attrgetter
 import msgspec
 from msgspec.structs import replace
 
-from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.invariants import InvariantBroken
-from rayrdma.replication.serde.tracebacks import shortened, with_traceback
-from rayrdma.replication.state_machine.earlier_code import JOB_CODE, EarlierCode, NamesByCode
-from rayrdma.replication.state_machine.inbox import Inbox
-from rayrdma.replication.state_machine.outbox_records import (
+from rayrdma.framework.core.consensus.invariants import InvariantBroken
+from rayrdma.framework.core.serde.tracebacks import shortened, with_traceback
+from rayrdma.framework.core.state_machine.earlier_code import JOB_CODE, EarlierCode, NamesByCode
+from rayrdma.framework.core.state_machine.inbox import Inbox
+from rayrdma.framework.core.state_machine.outbox_records import (
     ITSELF,
     CallChange,
     Cancellation,
@@ -63,7 +62,8 @@ from rayrdma.replication.state_machine.outbox_records import (
     Settlement,
     Timer,
 )
-from rayrdma.replication.state_machine.outside_calls import OutsideCalls, StoredCalls
+from rayrdma.framework.core.state_machine.outside_calls import OutsideCalls, StoredCalls
+from rayrdma.model.regions import ENCODE
 
 MAX_PENDING_MESSAGES = 100_000
 """The limit on pending messages per actor. Without it, messages that each send more could exhaust the node's memory."""

@@ -1,6 +1,6 @@
 """The records of messages between actors, and the commands with which a dispatcher delivers them.
 
-`rayrdma.replication.state_machine.outbox` describes a delivery, and defines the rules M1 to M7.
+`rayrdma.framework.core.state_machine.outbox` describes a delivery, and defines the rules M1 to M7.
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ from typing import TypeAlias
 
 import msgspec
 
+from rayrdma.framework.core.serde.calls import error_in, pack_exception
 from rayrdma.model.regions import Record
-from rayrdma.replication.serde.calls import error_in, pack_exception
 
 OUTBOX_PREFIX = "the mail: "
 """The prefix of the method name in every dispatcher command. Stored logs contain it, so it must never change."""

@@ -11,17 +11,17 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from rayrdma.framework.core.serde.array_arguments import ARGUMENT_REDUCERS
+from rayrdma.framework.core.serde.calls import Raised, may_import
+from rayrdma.framework.core.serde.conversion import members_in, missing_field_error, parts_of, with_classes_of
+from rayrdma.framework.core.serde.records import fill_fields, repacking
+from rayrdma.framework.core.serde.values import dump, load
+from rayrdma.framework.core.state_machine.context import current_context
+from rayrdma.framework.core.state_machine.outbox import Outbox
+from rayrdma.framework.core.state_machine.outbox_records import ITSELF, Message, Receiver
 from rayrdma.lazy_annotations import signature_of
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.blobs.pickles import without_buffers
-from rayrdma.replication.serde.array_arguments import ARGUMENT_REDUCERS
-from rayrdma.replication.serde.calls import Raised, may_import
-from rayrdma.replication.serde.conversion import members_in, missing_field_error, parts_of, with_classes_of
-from rayrdma.replication.serde.records import fill_fields, repacking
-from rayrdma.replication.serde.values import dump, load
-from rayrdma.replication.state_machine.context import current_context
-from rayrdma.replication.state_machine.outbox import Outbox
-from rayrdma.replication.state_machine.outbox_records import ITSELF, Message, Receiver
+from rayrdma.transports.blobs.pickles import without_buffers
 
 MAX_REASON_CHARS = 200
 _CLASS_BY_VALUE = b"_make_skeleton_"

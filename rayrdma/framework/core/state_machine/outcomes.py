@@ -15,19 +15,19 @@ from zlib import crc32
 import msgspec
 from msgspec.structs import replace
 
-from rayrdma.legacy import MOVED_NAMES
-from rayrdma.replication.blobs.bundle import is_bundle, with_old_ids
-from rayrdma.replication.consensus.entries import Finding, Outcome
-from rayrdma.replication.consensus.interface import SETTLE, TICK, TRANSACTION, UPGRADE, CodeUnavailable
-from rayrdma.replication.serde.added_fields import earlier_forms
-from rayrdma.replication.serde.array_digests import old_array_digests
-from rayrdma.replication.serde.calls import error_class_name, error_in
-from rayrdma.replication.serde.collector import without_collections
-from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.python_versions import HAS_OTHER_PICKLES, native_digests
-from rayrdma.replication.serde.result_digest import result_digest
-from rayrdma.replication.serde.values import PICKLE_PREFIX, PICKLE_PREFIXES, dump, load, load_own
-from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, WITHDRAW, Receipt
+from rayrdma.framework.core.consensus.entries import Finding, Outcome
+from rayrdma.framework.core.consensus.interface import SETTLE, TICK, TRANSACTION, UPGRADE, CodeUnavailable
+from rayrdma.framework.core.serde.array_digests import old_array_digests
+from rayrdma.framework.core.serde.calls import error_class_name, error_in
+from rayrdma.framework.core.serde.collector import without_collections
+from rayrdma.framework.core.serde.digest import digest
+from rayrdma.framework.core.serde.python_versions import HAS_OTHER_PICKLES, native_digests
+from rayrdma.framework.core.serde.result_digest import result_digest
+from rayrdma.framework.core.serde.values import PICKLE_PREFIX, PICKLE_PREFIXES, dump, load, load_own
+from rayrdma.framework.core.state_machine.outbox_records import OUTBOX_PREFIX, WITHDRAW, Receipt
+from rayrdma.framework.earlier.added_fields import earlier_forms
+from rayrdma.framework.earlier.names import MOVED_NAMES
+from rayrdma.transports.blobs.bundle import is_bundle, with_old_ids
 from rayrdma.version import DIGEST_FORMAT
 
 MAX_RESULT_BYTES = 256

@@ -26,9 +26,9 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from rayrdma.replication.serde.calls import pack
-from rayrdma.replication.serde.inputs import with_inputs
-from rayrdma.replication.state_machine.outbox_records import (
+from rayrdma.framework.core.serde.calls import pack
+from rayrdma.framework.core.serde.inputs import with_inputs
+from rayrdma.framework.core.state_machine.outbox_records import (
     WITHDRAW,
     CallChange,
     LostWaiter,

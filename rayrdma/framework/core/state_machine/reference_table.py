@@ -8,12 +8,16 @@ from functools import lru_cache
 from types import FrameType, FunctionType
 from typing import Any
 
-from rayrdma.replication.serde.linked import inner_parts
-from rayrdma.replication.serde.references import Reference
+from rayrdma.framework.core.serde.linked import inner_parts
+from rayrdma.framework.core.serde.references import Reference
 
 _STATE_MODULES = tuple(
-    f"rayrdma.replication.{name}"
-    for name in ("serde", "coroutines.event_loop", "coroutines.frames", "coroutines.call_table")
+    f"rayrdma.framework.{name}"
+    for name in (
+        "core.serde",
+        "earlier",
+        *(f"core.coroutines.{each}" for each in ("event_loop", "frames", "call_table")),
+    )
 )
 """The parts of rayrdma whose objects can hold a user's values."""
 

@@ -12,9 +12,9 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.blobs.blob import NewBlob
-from rayrdma.replication.blobs.bundle import BUNDLE_PREFIX, is_bundle
-from rayrdma.replication.blobs.records import encode_record, record_decoder
+from rayrdma.transports.blobs.blob import NewBlob
+from rayrdma.transports.blobs.bundle import BUNDLE_PREFIX, is_bundle
+from rayrdma.transports.blobs.records import encode_record, record_decoder
 
 _RECORD_PREFIXES = BUNDLE_PREFIX, *(ENCODE([b""] * parts)[:1] for parts in (2, 3, 4))
 _decode: Callable[[bytes], list[bytes]] = record_decoder(list[bytes])

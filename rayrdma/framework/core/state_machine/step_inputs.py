@@ -5,9 +5,9 @@ An input is the answer of a blocking step, or a *reading* of something in the pr
 
 from __future__ import annotations
 
-from rayrdma.replication.consensus.entries import StepInput, StepInputs
-from rayrdma.replication.consensus.interface import Moment
-from rayrdma.replication.coroutines.event_loop.tasks import Discarded
+from rayrdma.framework.core.consensus.entries import StepInput, StepInputs
+from rayrdma.framework.core.consensus.interface import Moment
+from rayrdma.framework.core.coroutines.event_loop.tasks import Discarded
 
 MAX_INPUT_BYTES = 32 << 20
 """The weight of a command's inputs beyond which it drops them, and is replicated by state."""

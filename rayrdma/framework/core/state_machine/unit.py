@@ -15,19 +15,19 @@ from typing import Any
 
 import msgspec
 
+from rayrdma.framework.core.consensus.interface import BackgroundCall, CodeUnavailable, Moment
+from rayrdma.framework.core.serde.digest import digest_of_picklable_parts
+from rayrdma.framework.core.serde.instance import pack_state
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.background_copy import MIN_BACKGROUND_BYTES, Fork, begin_copy, copy_cost
+from rayrdma.framework.core.state_machine.history import History
+from rayrdma.framework.core.state_machine.interruption import find_interruption
+from rayrdma.framework.core.state_machine.outbox import removed_positions
+from rayrdma.framework.core.state_machine.outcomes import is_reproduced
+from rayrdma.framework.core.state_machine.step_inputs import inputs_of_call, weight_of
+from rayrdma.framework.earlier.formats import FORMAT_WITH_CALLS, FORMAT_WITH_OUTCOMES
+from rayrdma.framework.earlier.old_rollbacks import was_reproduced
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.formats import FORMAT_WITH_CALLS, FORMAT_WITH_OUTCOMES
-from rayrdma.replication.consensus.interface import BackgroundCall, CodeUnavailable, Moment
-from rayrdma.replication.serde.digest import digest_of_picklable_parts
-from rayrdma.replication.serde.instance import pack_state
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES, Fork, begin_copy, copy_cost
-from rayrdma.replication.state_machine.history import History
-from rayrdma.replication.state_machine.interruption import find_interruption
-from rayrdma.replication.state_machine.old_rollbacks import was_reproduced
-from rayrdma.replication.state_machine.outbox import removed_positions
-from rayrdma.replication.state_machine.outcomes import is_reproduced
-from rayrdma.replication.state_machine.step_inputs import inputs_of_call, weight_of
 
 CALL_WEIGHT_BYTES = 256
 """The weight of a call in a history, besides its arguments and its result."""

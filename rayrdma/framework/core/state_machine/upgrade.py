@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, TypeAlias
 
+from rayrdma.framework.core.coroutines.event_loop.loop import ReplicatedLoop
+from rayrdma.framework.core.serde.awaitables import loading_into
+from rayrdma.framework.core.serde.conversion import SerializedInstance, uses_migrate
+from rayrdma.framework.core.serde.decimal_settings import keep_settings, kept_settings
+from rayrdma.framework.core.serde.values import check_copyable
+from rayrdma.framework.core.state_machine.context import MethodContext
+from rayrdma.framework.core.state_machine.outbox_upgrade import check_pending_messages
+from rayrdma.framework.earlier.formats import FORMAT_WITH_FITTING
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.formats import FORMAT_WITH_FITTING
-from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.serde.awaitables import loading_into
-from rayrdma.replication.serde.conversion import SerializedInstance, uses_migrate
-from rayrdma.replication.serde.decimal_settings import keep_settings, kept_settings
-from rayrdma.replication.serde.values import check_copyable
-from rayrdma.replication.state_machine.context import MethodContext
-from rayrdma.replication.state_machine.outbox_upgrade import check_pending_messages
 
 VersionLoader: TypeAlias = Callable[[bytes], type]
 """A function that switches this process to a class version, including its modules, and returns the class.

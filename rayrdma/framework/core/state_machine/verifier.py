@@ -12,15 +12,15 @@ from typing import NamedTuple, TypeAlias
 import msgspec
 from msgspec.structs import replace
 
-from rayrdma.model.regions import ENCODE, Record
-from rayrdma.replication.consensus.entries import Outcome
-from rayrdma.replication.state_machine.outcomes import (
+from rayrdma.framework.core.consensus.entries import Outcome
+from rayrdma.framework.core.state_machine.outcomes import (
     StateDigester,
     compare_other_results,
     compare_results,
     first_error,
     has_digest,
 )
+from rayrdma.model.regions import ENCODE, Record
 from rayrdma.version import DIGEST_FORMAT
 
 MethodNames: TypeAlias = tuple[str, ...]

@@ -7,6 +7,20 @@ from typing import Any
 
 import msgspec
 
+from rayrdma.framework.core.consensus.entries import (
+    Batch,
+    Chunk,
+    Command,
+    CommandPart,
+    Configure,
+    Entry,
+    MemorySet,
+    Open,
+    SnapshotHeader,
+    read_batch,
+)
+from rayrdma.framework.core.consensus.serving import ClientRequest, Redirect, Response
+from rayrdma.framework.core.consensus.sessions import Opened
 from rayrdma.model.operations import (
     CHANGE_PERMISSION,
     COMPARE_AND_SWAP,
@@ -20,20 +34,6 @@ from rayrdma.model.outcomes import Outcome
 from rayrdma.model.permissions import Permission
 from rayrdma.model.regions import Record
 from rayrdma.model.signatures import Signed
-from rayrdma.replication.consensus.entries import (
-    Batch,
-    Chunk,
-    Command,
-    CommandPart,
-    Configure,
-    Entry,
-    MemorySet,
-    Open,
-    SnapshotHeader,
-    read_batch,
-)
-from rayrdma.replication.consensus.serving import ClientRequest, Redirect, Response
-from rayrdma.replication.consensus.sessions import Opened
 
 MAX_SHOWN_BYTES = 6
 MAX_SHOWN_DEPTH = 8

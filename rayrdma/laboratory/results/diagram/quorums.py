@@ -30,6 +30,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from rayrdma.framework.core.consensus.entries import Entry
 from rayrdma.laboratory.results.diagram.exchanges import Exchange, Message, exchanges_of, messages_of
 from rayrdma.laboratory.results.diagram.formatting import format_parties, format_target, format_trace_value
 from rayrdma.model.cached import cached_property
@@ -38,7 +39,6 @@ from rayrdma.model.outcomes import ACK, NAK
 from rayrdma.model.regions import Record
 from rayrdma.model.signatures import Signed
 from rayrdma.model.trace import Decided, Delivered, Event, Issued, LeaderChanged, Responded, Resumed, Sent
-from rayrdma.replication.consensus.entries import Entry
 
 
 @dataclass(frozen=True)

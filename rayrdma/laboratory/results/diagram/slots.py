@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+from rayrdma.framework.core.consensus.entries import NOTES
 from rayrdma.laboratory.log_harness.replicated_log import EXECUTED, REQUEST_NOTE, RESULT_NOTE
 from rayrdma.laboratory.results.diagram.exchanges import exchanges_of
 from rayrdma.laboratory.results.diagram.formatting import format_parties, format_trace_value
 from rayrdma.model.operations import READ, READ_REGION
 from rayrdma.model.trace import Event, Issued, Noted, Responded, TookEffect
-from rayrdma.replication.consensus.entries import NOTES
 
 from .quorums import DecisionQuorum
 

@@ -12,12 +12,12 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from rayrdma.clusters.capacity import processors
 from rayrdma.laboratory.links import Links
 from rayrdma.laboratory.simulator.determinism import TraceLines, check_deterministic
 from rayrdma.model.errors import NotGivingWay, UsageError
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.shared_state import shared_state_of
+from rayrdma.system.capacity import processors
 
 from .draw import EXPLORED_FAULT_KINDS, STRATEGIES, Shape, draw, shapes_of
 from .hunt import Finding, Tally, hunt

@@ -6,12 +6,12 @@ import time
 
 import msgspec
 
-from rayrdma.clusters.capacity import NotEnoughMemory
 from rayrdma.clusters.topology import make_topology
 from rayrdma.laboratory.experiment import Experiment, RunConfig, ScalingConfig
 from rayrdma.laboratory.faults.plan import CrashSet
 from rayrdma.laboratory.results.result import DECIDED, UNKNOWN
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.system.capacity import NotEnoughMemory
 
 DEGREE, CRASHED_FRACTION, TIMEOUT_S = 8, 0.6, 120
 

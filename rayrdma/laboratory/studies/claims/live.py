@@ -84,7 +84,7 @@ def measure_live(protocol: str, rounds: int = ROUNDS, kill: bool = True) -> tupl
     Raises:
         EnvironmentProblem: a round has no verdict, so it neither confirms nor refutes the claim.
     """
-    from rayrdma.actors.laboratory.coordinator import Coordinator  # import Ray only when it is needed
+    from rayrdma.actors.coordinator import Coordinator  # import Ray only when it is needed
 
     protocol_class = PROTOCOLS[protocol]
     run = RunConfig("ray", TRANSPORT, rounds=rounds)

@@ -164,7 +164,7 @@ def _all_cores(parts: Sequence[Part]) -> Iterator[Iterator[tuple[int, list[Any]]
 
 
 def _ray() -> AbstractContextManager[bool]:
-    from rayrdma.actors.ray_support.cluster import ray_session  # import Ray only when it is needed
+    from rayrdma.system.ray_support.cluster import ray_session  # import Ray only when it is needed
 
     return ray_session()
 

@@ -9,7 +9,6 @@ import platform
 
 import msgspec
 
-from rayrdma.clusters.capacity import processors
 from rayrdma.installed import versions
 from rayrdma.laboratory.results.folder import RunFolder
 from rayrdma.laboratory.results.result import DONE, VIOLATED, exit_code_of
@@ -22,6 +21,7 @@ from rayrdma.protocols.mm_robust_paxos import MMRobustPaxos
 from rayrdma.protocols.paxos import Paxos
 from rayrdma.protocols.pbft import PBFT
 from rayrdma.protocols.protected_memory_paxos import ProtectedMemoryPaxos
+from rayrdma.system.capacity import processors
 
 from .bounds import (
     BoundMeasured,

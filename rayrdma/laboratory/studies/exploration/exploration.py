@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from rayrdma.clusters.capacity import processors
 from rayrdma.laboratory.checks.goals import demanded_goals, goals_of
 from rayrdma.laboratory.faults.behaviour import Behaviour
 from rayrdma.laboratory.faults.byzantine import check_behaviour_fits, resolve_behaviour
@@ -44,6 +43,7 @@ from rayrdma.laboratory.simulator.explore.views import LOCK, common_case
 from rayrdma.laboratory.simulator.explore.workers import Workers
 from rayrdma.model.errors import NotWritten, UsageError
 from rayrdma.model.protocol import Protocol
+from rayrdma.system.capacity import processors
 
 from .system import choose_shape, explored_links
 
@@ -371,6 +371,6 @@ def _first_per_check(tally: Tally, known: Container[str]) -> list[Finding]:
 def _workers(engine: str, jobs: int | None, address: str | None) -> AbstractContextManager[Workers | None]:
     if engine == "sim":
         return nullcontext()
-    from rayrdma.actors.laboratory.ray_workers import workers_on_ray  # import Ray only when it is needed
+    from rayrdma.actors.ray_workers import workers_on_ray  # import Ray only when it is needed
 
     return workers_on_ray(jobs, address)

@@ -12,7 +12,6 @@ import msgspec
 from rich.console import Console
 from rich.text import Text
 
-from rayrdma.clusters.capacity import processors
 from rayrdma.laboratory.mutants import MUTANTS
 from rayrdma.laboratory.mutants.mutant import Mutant
 from rayrdma.laboratory.results.quantities import seconds
@@ -21,6 +20,7 @@ from rayrdma.laboratory.simulator.explore.hunt import hunt
 from rayrdma.laboratory.simulator.explore.search import CHUNK_DURATION_S, Budget, check_jobs
 from rayrdma.laboratory.simulator.explore.workers import local_process_pool
 from rayrdma.model.errors import NotGivingWay, UsageError
+from rayrdma.system.capacity import processors
 from rayrdma.terminal import grid
 
 CAUGHT, HARMLESS, MISSED, REFUTED = "caught", "harmless", "missed", "refuted"

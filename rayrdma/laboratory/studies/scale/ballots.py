@@ -7,7 +7,6 @@ from collections.abc import Iterator
 import numpy as np
 from rich.console import Console
 
-from rayrdma.clusters.capacity import format_byte_count, require_bytes
 from rayrdma.laboratory.results.folder import RunFolder, full_path
 from rayrdma.laboratory.results.quantities import round_trips, seconds
 from rayrdma.laboratory.results.result import BLOCKED, DECIDED, VIOLATED
@@ -16,6 +15,7 @@ from rayrdma.laboratory.simulator.batch.ballots import decide
 from rayrdma.laboratory.simulator.batch.footprint import peak_bytes
 from rayrdma.laboratory.simulator.batch.population import Population
 from rayrdma.protocols.mm_paxos import MMPaxos
+from rayrdma.system.capacity import format_byte_count, require_bytes
 from rayrdma.terminal import show_facts
 
 from .result import OnGraph, describe, graph_summary_lines

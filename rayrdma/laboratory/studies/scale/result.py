@@ -8,7 +8,6 @@ from typing import Any
 import msgspec
 from rich.console import Console
 
-from rayrdma.clusters.capacity import format_byte_count
 from rayrdma.clusters.topology import Topology
 from rayrdma.installed import versions
 from rayrdma.laboratory.results.folder import RunFolder, full_path
@@ -16,6 +15,7 @@ from rayrdma.laboratory.results.quantities import seconds
 from rayrdma.laboratory.results.result import DECIDED, exit_code_of
 from rayrdma.laboratory.results.terminal import headline
 from rayrdma.protocols.hybrid_ben_or import HybridBenOr
+from rayrdma.system.capacity import format_byte_count
 from rayrdma.terminal import show_facts
 
 

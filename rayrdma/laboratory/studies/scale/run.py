@@ -16,7 +16,6 @@ from pathlib import Path
 import numpy as np
 import numpy.typing as npt
 
-from rayrdma.clusters.capacity import require_bytes
 from rayrdma.clusters.topology import Topology
 from rayrdma.laboratory.faults.plan import CrashSet
 from rayrdma.laboratory.inputs.crash_sets import SEED_LIMIT, crash_count, random_order, worst_survivors
@@ -29,6 +28,7 @@ from rayrdma.laboratory.simulator.batch.population import Population, Votes
 from rayrdma.laboratory.simulator.batch.rounds import BatchRun, LocalShards, Shards, Stage, run_rounds
 from rayrdma.laboratory.simulator.batch.shard import ARRIVALS, ASYNCHRONOUS, COINS, COMMON, LOCAL, Setting, toss
 from rayrdma.model.errors import UsageError
+from rayrdma.system.capacity import require_bytes
 
 from .result import Machine, ScaleResult, describe
 
@@ -243,7 +243,7 @@ def make_inputs(config: ScaleConfig) -> Votes:
 def _shards(config: ScaleConfig, population: Population) -> AbstractContextManager[Shards]:
     setting = Setting(config.seed, config.coin, config.arrival)
     if config.engine == "ray":
-        from rayrdma.actors.laboratory.shards import shards_on_ray
+        from rayrdma.actors.shards import shards_on_ray
 
         return shards_on_ray(setting, population, config.shards, config.address)
     senders = len(population.senders)

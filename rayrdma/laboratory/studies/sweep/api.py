@@ -214,8 +214,8 @@ class Sweep:
                 bounds = self._prove_bounds(pool, pending, saved, progress)
                 self._measure_all(pool, pending, bounds, saved, progress)
                 return pool.retries
-        from rayrdma.actors.laboratory.ray_tasks import MAX_RUNS  # imported late: imports Ray
-        from rayrdma.actors.ray_support.cluster import ray_session
+        from rayrdma.actors.ray_tasks import MAX_RUNS  # imported late: imports Ray
+        from rayrdma.system.ray_support.cluster import ray_session
 
         with ray_session(self._address):
             with local_pool() as pool:

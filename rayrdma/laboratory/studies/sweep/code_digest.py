@@ -16,14 +16,14 @@ from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
+from rayrdma.framework.core.carry_over.class_version import meaning
+from rayrdma.framework.core.carry_over.used_names import Start, uses_after
+from rayrdma.framework.core.coroutines.frames.definitions import is_library
+from rayrdma.framework.core.serde.definitions import decompose_definition, defined_attributes
+from rayrdma.framework.core.serde.digest import digest
 from rayrdma.laboratory.faults.behaviour import Behaviour
 from rayrdma.model.errors import UsageError
 from rayrdma.model.protocol import Protocol
-from rayrdma.replication.carry_over.class_version import meaning
-from rayrdma.replication.carry_over.used_names import Start, uses_after
-from rayrdma.replication.coroutines.frames.definitions import is_library
-from rayrdma.replication.serde.definitions import decompose_definition, defined_attributes
-from rayrdma.replication.serde.digest import digest
 
 _SOURCES: dict[str, bytes] = {}
 """The content of each file of a protocol, as a sweep in this process first saw it."""

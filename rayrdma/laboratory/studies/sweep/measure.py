@@ -10,7 +10,6 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from rayrdma.clusters.capacity import NotEnoughMemory
 from rayrdma.clusters.isolation import TimedOut
 from rayrdma.laboratory.costs import Costs
 from rayrdma.laboratory.experiment import (
@@ -35,6 +34,7 @@ from rayrdma.model.errors import EnvironmentProblem, ProtocolError, RayrdmaError
 from rayrdma.model.protocol import tolerated_failures
 from rayrdma.protocols.mm_broadcast import byzantine_tolerance
 from rayrdma.protocols.mm_paxos import MMPaxos
+from rayrdma.system.capacity import NotEnoughMemory
 
 from .columns import STATISTICS, metric_column, number_cell, summary_column
 from .grid import Job

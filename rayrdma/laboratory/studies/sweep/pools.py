@@ -14,8 +14,8 @@ from functools import partial
 from itertools import islice
 from typing import Any, TypeVar
 
-from rayrdma.clusters.capacity import processors
 from rayrdma.clusters.isolation import call_isolated
+from rayrdma.system.capacity import processors
 
 P = TypeVar("P")
 T = TypeVar("T")
@@ -112,7 +112,7 @@ def widest_pool(count: int | None, address: str | None) -> AbstractContextManage
     is_connected = "ray" in sys.modules and sys.modules["ray"].is_initialized()
     if not (is_connected or address or os.environ.get("RAY_ADDRESS")):
         return local_pool(count)
-    from rayrdma.actors.laboratory.ray_workers import workers_on_ray  # imported late: imports Ray
+    from rayrdma.actors.ray_workers import workers_on_ray  # imported late: imports Ray
 
     return workers_on_ray(count, address)
 

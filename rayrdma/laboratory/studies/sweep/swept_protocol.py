@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from rayrdma.actors.laboratory import by_value
+from rayrdma.actors import by_value
 from rayrdma.clusters.isolation import call_isolated
 from rayrdma.laboratory.faults.plan import Byzantine
 from rayrdma.laboratory.faults.tolerance import has_graph_tolerance

@@ -24,7 +24,6 @@ import msgspec
 
 from rayrdma.clusters.attack import blocking_set
 from rayrdma.clusters.attack_kernels import grow
-from rayrdma.clusters.capacity import processors
 from rayrdma.clusters.exact import largest_blocking_set
 from rayrdma.clusters.nic import NicCache
 from rayrdma.clusters.spectral import spectrum
@@ -44,6 +43,7 @@ from rayrdma.protocols.hybrid_ben_or import HybridBenOr
 from rayrdma.protocols.mm_paxos import MMPaxos
 from rayrdma.protocols.paxos import Paxos
 from rayrdma.protocols.protected_memory_paxos import ProtectedMemoryPaxos
+from rayrdma.system.capacity import processors
 from rayrdma.version import VERSION
 
 from .points import (

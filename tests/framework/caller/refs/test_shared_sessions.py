@@ -7,9 +7,9 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.replicated.caller.refs import endpoints
-from rayrdma.actors.replicated.caller.refs.actor_ref import ActorRef
-from rayrdma.actors.replicated.caller.sessions.placement_dialers import RemoteDialer
+from rayrdma.framework.caller.refs import endpoints
+from rayrdma.framework.caller.refs.actor_ref import ActorRef
+from rayrdma.framework.caller.sessions.placement_dialers import RemoteDialer
 from rayrdma.model.errors import EnvironmentProblem
 from tests.simulation.actors import ledger_class
 

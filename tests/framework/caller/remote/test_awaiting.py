@@ -6,9 +6,9 @@ import weakref
 from contextlib import closing
 from unittest.mock import Mock, patch
 
-from rayrdma.actors.replicated.caller.remote.call import DirectCall
-from rayrdma.actors.replicated.caller.remote.object_ref import DirectObjectRef
-from rayrdma.replication.serde.values import dump
+from rayrdma.framework.caller.remote.call import DirectCall
+from rayrdma.framework.caller.remote.object_ref import DirectObjectRef
+from rayrdma.framework.core.serde.values import dump
 
 
 def finished_later(loop, count):

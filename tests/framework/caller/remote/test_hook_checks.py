@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 import ray
 
-from rayrdma.actors.replicated.caller.remote.hook_checks import FLATTEN_ARGS, check_hooks_fit
-from rayrdma.actors.replicated.caller.remote.ray_hooks import HOOKS
+from rayrdma.framework.caller.remote.hook_checks import FLATTEN_ARGS, check_hooks_fit
+from rayrdma.framework.caller.remote.ray_hooks import HOOKS
 from tests.tally import Tally
 
 DIFFERENCES = {
@@ -53,7 +53,7 @@ def test_calls_work_on_another_ray(on_ray, change, is_slower):
     done = subprocess.run(
         [sys.executable, "-c", PROGRAM, change],
         input=ray.cloudpickle.dumps(Tally.remote()),
-        cwd=Path(__file__).parents[5],
+        cwd=Path(__file__).parents[4],
         capture_output=True,
         timeout=60,
         check=False,

@@ -8,12 +8,12 @@ import ray
 from ray.exceptions import ActorDiedError
 
 import rayrdma
-from rayrdma.actors.replicated.caller.remote import handle_queue
-from rayrdma.actors.replicated.caller.remote.channel import Channel
-from rayrdma.actors.replicated.caller.remote.ray_hooks import SWITCH
-from rayrdma.actors.replicated.node.errors import ActorStopped
-from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.serde.calls import pack_exception
+from rayrdma.framework.caller.remote import handle_queue
+from rayrdma.framework.caller.remote.channel import Channel
+from rayrdma.framework.caller.remote.ray_hooks import SWITCH
+from rayrdma.framework.core.pools.member_table import NotHere
+from rayrdma.framework.core.serde.calls import pack_exception
+from rayrdma.framework.node.errors import ActorStopped
 from rayrdma.testing.world.world import World
 from tests.simulated import restart_cluster
 

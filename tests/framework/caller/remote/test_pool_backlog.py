@@ -1,7 +1,7 @@
 """The order of calls within a pool does not depend on the size of the caller's backlog."""
 
 import rayrdma
-from rayrdma.actors.replicated.caller.remote import handle_queue
+from rayrdma.framework.caller.remote import handle_queue
 from rayrdma.testing import SimulatedCluster
 
 

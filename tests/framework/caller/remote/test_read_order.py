@@ -12,8 +12,8 @@ import ray
 from ray.exceptions import TaskCancelledError
 
 import rayrdma
-from rayrdma.actors.replicated.caller.remote.ray_hooks import SWITCH
-from rayrdma.replication.executor.executor import Executor
+from rayrdma.framework.caller.remote.ray_hooks import SWITCH
+from rayrdma.framework.core.executor.executor import Executor
 from rayrdma.testing.world.ray_objects import SimulatedObjectRef
 from tests.simulated import restart_cluster
 

@@ -18,12 +18,12 @@ from ray import get, wait
 from ray.exceptions import ActorDiedError, GetTimeoutError, RayTaskError, TaskCancelledError
 
 import rayrdma
-from rayrdma.actors.replicated.caller.remote import handle_queue, ray_hooks
-from rayrdma.actors.replicated.caller.remote import waiting as waiting_functions
-from rayrdma.actors.replicated.caller.remote.call import DirectCall
-from rayrdma.actors.replicated.caller.remote.forwarding import forwarder
-from rayrdma.actors.replicated.caller.remote.object_ref import DirectObjectRef
-from rayrdma.actors.replicated.caller.remote.sender import sender
+from rayrdma.framework.caller.remote import handle_queue, ray_hooks
+from rayrdma.framework.caller.remote import waiting as waiting_functions
+from rayrdma.framework.caller.remote.call import DirectCall
+from rayrdma.framework.caller.remote.forwarding import forwarder
+from rayrdma.framework.caller.remote.object_ref import DirectObjectRef
+from rayrdma.framework.caller.remote.sender import sender
 from rayrdma.transports.message_stream import MORE
 
 pytestmark = [pytest.mark.live, pytest.mark.versions]
@@ -347,7 +347,7 @@ def test_a_program_sends_its_calls_before_it_disconnects(store, switch):
         [sys.executable, "-c", PROGRAM, address],
         input=ray.cloudpickle.dumps(store),
         env=os.environ | {ray_hooks.SWITCH: switch},
-        cwd=Path(__file__).parents[5],
+        cwd=Path(__file__).parents[4],
         stdout=subprocess.PIPE,
         check=True,
     )

@@ -16,16 +16,16 @@ from typing import Any
 import pytest
 from ray.exceptions import GetTimeoutError
 
-from rayrdma.actors.replicated.api.handle import Handle
-from rayrdma.actors.replicated.caller.sessions.blocking import LogClient, result
-from rayrdma.actors.replicated.caller.sessions.session_pool import SessionPool
-from rayrdma.actors.replicated.spec.arguments import pack_checked_arguments
+from rayrdma.framework.api.handle import Handle
+from rayrdma.framework.caller.sessions.blocking import LogClient, result
+from rayrdma.framework.caller.sessions.session_pool import SessionPool
+from rayrdma.framework.core.client.session import AbandonedCommands
+from rayrdma.framework.core.consensus.waits import WaitCall
+from rayrdma.framework.core.serde.references import noting_pending
+from rayrdma.framework.spec.arguments import pack_checked_arguments
 from rayrdma.model.errors import EnvironmentProblem, UsageError
-from rayrdma.replication.client.session import AbandonedCommands
-from rayrdma.replication.consensus.waits import WaitCall
-from rayrdma.replication.serde.references import noting_pending
-from tests.actors.leftovers import PATIENCE, wait_for
-from tests.actors.log_double import LogDouble, log  # noqa: F401
+from tests.framework.log_double import LogDouble, log  # noqa: F401
+from tests.leftovers import PATIENCE, wait_for
 
 READS = {"add": False, "get": True}
 EVENT = WaitCall("get", b"", b"")

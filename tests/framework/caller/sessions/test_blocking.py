@@ -13,15 +13,15 @@ from unittest.mock import Mock
 
 import pytest
 
-from rayrdma.actors.replicated.caller.sessions.blocking import LogClient
+from rayrdma.framework.caller.sessions.blocking import LogClient
+from rayrdma.framework.core.client import failover
+from rayrdma.framework.core.consensus.entries import Batch, MemorySet
+from rayrdma.framework.core.consensus.serving import ClientRequest, ReadCall, Response
+from rayrdma.framework.core.consensus.sessions import Sessions
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.client import failover
-from rayrdma.replication.consensus.entries import Batch, MemorySet
-from rayrdma.replication.consensus.serving import ClientRequest, ReadCall, Response
-from rayrdma.replication.consensus.sessions import Sessions
 from rayrdma.transports.sealed import new_key, public
 from rayrdma.transports.tcp import TcpCaller
-from tests.replication.client.test_pipeline import Recorder
+from tests.framework.core.client.test_pipeline import Recorder
 
 
 @pytest.fixture(autouse=True)

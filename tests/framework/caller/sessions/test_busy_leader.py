@@ -9,9 +9,9 @@ import pytest
 from ray.exceptions import GetTimeoutError
 
 import rayrdma
-from rayrdma.actors.replicated.caller.sessions.connections import Connections
-from rayrdma.replication.client import failover
-from rayrdma.replication.executor.stand_alone import StandAloneExecutor
+from rayrdma.framework.caller.sessions.connections import Connections
+from rayrdma.framework.core.client import failover
+from rayrdma.framework.core.executor.stand_alone import StandAloneExecutor
 
 
 @rayrdma.step

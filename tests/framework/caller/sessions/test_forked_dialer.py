@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from rayrdma.actors.replicated.caller.sessions import placement_dialers
-from rayrdma.actors.replicated.node.errors import ActorStopped
+from rayrdma.framework.caller.sessions import placement_dialers
+from rayrdma.framework.node.errors import ActorStopped
 
 
 def test_a_child_gives_up_only_when_every_port_is_closed(monkeypatch):

@@ -6,11 +6,11 @@ import pytest
 from ray.exceptions import GetTimeoutError
 
 import rayrdma
-from rayrdma.actors.replicated.caller.sessions.blocking import result
-from rayrdma.actors.replicated.caller.sessions.connections import new_nonce
-from rayrdma.replication.client.pipeline import MAX_GROUP_BYTES
-from rayrdma.replication.consensus.entries import Open
-from rayrdma.replication.serde.calls import pack
+from rayrdma.framework.caller.sessions.blocking import result
+from rayrdma.framework.caller.sessions.connections import new_nonce
+from rayrdma.framework.core.client.pipeline import MAX_GROUP_BYTES
+from rayrdma.framework.core.consensus.entries import Open
+from rayrdma.framework.core.serde.calls import pack
 
 
 class Notes:

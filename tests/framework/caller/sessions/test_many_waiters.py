@@ -7,9 +7,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.caller.sessions.connections import new_nonce
-from rayrdma.replication.consensus.entries import Command, Open
-from rayrdma.replication.consensus.sessions import NeverExecuted, Sessions, UnknownSession
+from rayrdma.framework.caller.sessions.connections import new_nonce
+from rayrdma.framework.core.consensus.entries import Command, Open
+from rayrdma.framework.core.consensus.sessions import NeverExecuted, Sessions, UnknownSession
 
 MAX_SESSIONS, CALLERS = 8, 20
 
@@ -62,9 +62,7 @@ def test_threads_that_wait_for_a_queue_each_get_one_item(world):
 
 def test_a_cancelled_waiter_whose_session_has_expired_reports_no_failure(world, monkeypatch):
     failures = []
-    monkeypatch.setattr(
-        "rayrdma.actors.replicated.common.background_failures.report", lambda *args: failures.append(args)
-    )
+    monkeypatch.setattr("rayrdma.framework.common.background_failures.report", lambda *args: failures.append(args))
     lock = rayrdma.Lock(lease=60)
 
     async def burst():

@@ -9,7 +9,7 @@ import ray
 from ray.exceptions import GetTimeoutError
 
 import rayrdma
-from rayrdma.actors.replicated.caller.remote.channel import MIN_WINDOW
+from rayrdma.framework.caller.remote.channel import MIN_WINDOW
 from rayrdma.testing.world.ray_objects import SimulatedObjectRef
 
 

@@ -12,16 +12,16 @@ from typing import Any
 import msgspec
 import pytest
 
-from rayrdma.actors.replicated.caller.sessions.async_session import AsyncSession
-from rayrdma.actors.replicated.caller.sessions.blocking import LogClient, result
-from rayrdma.replication.client.session import AbandonedCommands
-from rayrdma.replication.consensus.entries import Command
-from rayrdma.replication.consensus.serving import ClientRequest, Response
-from rayrdma.replication.consensus.sessions import AskAgain, Opened, RequestRefused, UnknownSession
-from rayrdma.replication.serde.calls import pack
+from rayrdma.framework.caller.sessions.async_session import AsyncSession
+from rayrdma.framework.caller.sessions.blocking import LogClient, result
+from rayrdma.framework.core.client.session import AbandonedCommands
+from rayrdma.framework.core.consensus.entries import Command
+from rayrdma.framework.core.consensus.serving import ClientRequest, Response
+from rayrdma.framework.core.consensus.sessions import AskAgain, Opened, RequestRefused, UnknownSession
+from rayrdma.framework.core.serde.calls import pack
 from rayrdma.transports.local_socket import LocalSocket, LocalSocketClient
-from tests.actors.leftovers import PATIENCE
-from tests.actors.log_double import LogDouble, log  # noqa: F401
+from tests.framework.log_double import LogDouble, log  # noqa: F401
+from tests.leftovers import PATIENCE
 
 _decode = msgspec.msgpack.Decoder(ClientRequest).decode
 
@@ -169,7 +169,7 @@ def test_a_read_comes_after_what_waits_for_a_session(tmp_path: Path) -> None:
 
 def test_a_killed_leader_is_left_before_its_connection_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The kernel takes some time to close what it had open."""
-    monkeypatch.setattr("rayrdma.replication.client.failover.INITIAL_ATTEMPT_TIMEOUT_S", 60.0)
+    monkeypatch.setattr("rayrdma.framework.core.client.failover.INITIAL_ATTEMPT_TIMEOUT_S", 60.0)
 
     async def call() -> None:
         leader = Leader(tmp_path / "socket")

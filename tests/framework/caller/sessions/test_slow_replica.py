@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from rayrdma.actors.replicated.caller.sessions.blocking import result
-from rayrdma.actors.replicated.caller.sessions.session_pool import SessionPool
-from rayrdma.actors.replicated.spec.arguments import pack_checked_arguments
-from rayrdma.replication.client.failover import MAX_ATTEMPT_TIMEOUT_S
+from rayrdma.framework.caller.sessions.blocking import result
+from rayrdma.framework.caller.sessions.session_pool import SessionPool
+from rayrdma.framework.core.client.failover import MAX_ATTEMPT_TIMEOUT_S
+from rayrdma.framework.spec.arguments import pack_checked_arguments
 from rayrdma.transports.tcp import TcpCaller, TcpServer
-from tests.actors.leftovers import PATIENCE
-from tests.actors.log_double import LogDouble, log  # noqa: F401
+from tests.framework.log_double import LogDouble, log  # noqa: F401
+from tests.leftovers import PATIENCE
 
 
 class RemoteDialer:

@@ -14,17 +14,17 @@ from typing import Any
 
 import pytest
 
-from rayrdma.actors.replicated.caller.sessions import async_session
-from rayrdma.actors.replicated.caller.sessions.blocking import LogClient, result
-from rayrdma.actors.replicated.caller.sessions.session_pool import SessionPool
-from rayrdma.actors.replicated.node.dialing import LocalDialer
-from rayrdma.replication.client import failover
-from rayrdma.replication.consensus.entries import Command, Open
-from rayrdma.replication.consensus.waits import WaitCall
-from rayrdma.replication.serde.calls import NO_ARGUMENTS, pack
-from tests.actors.leftovers import PATIENCE
-from tests.actors.log_double import LogDouble, log  # noqa: F401
-from tests.actors.replicated.replica.test_misbehaving_methods import held, restored
+from rayrdma.framework.caller.sessions import async_session
+from rayrdma.framework.caller.sessions.blocking import LogClient, result
+from rayrdma.framework.caller.sessions.session_pool import SessionPool
+from rayrdma.framework.core.client import failover
+from rayrdma.framework.core.consensus.entries import Command, Open
+from rayrdma.framework.core.consensus.waits import WaitCall
+from rayrdma.framework.core.serde.calls import NO_ARGUMENTS, pack
+from rayrdma.framework.node.dialing import LocalDialer
+from tests.framework.log_double import LogDouble, log  # noqa: F401
+from tests.framework.replica.test_misbehaving_methods import held, restored
+from tests.leftovers import PATIENCE
 
 DELAY_S = 0.1
 TIMEOUT_S = PATIENCE / 2

@@ -11,8 +11,8 @@ import ray
 from ray.exceptions import ActorDiedError
 
 import rayrdma
-from rayrdma.actors.replicated.caller.remote.ray_hooks import SWITCH
-from rayrdma.actors.replicated.caller.sessions import tunnel_actor, tunnel_caller
+from rayrdma.framework.caller.remote.ray_hooks import SWITCH
+from rayrdma.framework.caller.sessions import tunnel_actor, tunnel_caller
 from tests.firewall import put_behind_firewall
 from tests.simulation.firewall import install_firewall
 from tests.tally import Tally

@@ -16,12 +16,12 @@ from typing import Any
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.caller.sessions import blocking
-from rayrdma.actors.replicated.primitives.barriers import PARTY_LEASE_S, Gate
+from rayrdma.framework.caller.sessions import blocking
+from rayrdma.framework.core.consensus.interface import Moment
+from rayrdma.framework.core.serde.calls import pack, unpack
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.primitives.barriers import PARTY_LEASE_S, Gate
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.interface import Moment
-from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.testing.world.world import World
 from tests.firewall import put_behind_firewall
 

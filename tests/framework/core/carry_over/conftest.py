@@ -7,13 +7,13 @@ from types import ModuleType
 import cloudpickle
 import pytest
 
-from rayrdma.actors.replicated.replica.status_parts import task_status
-from rayrdma.replication.consensus.interface import UPGRADE
-from rayrdma.replication.coroutines.upgrade import CarryOver
-from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.serde.state import dump_with_code
-from rayrdma.replication.serde.values import load
-from tests.replication.coroutines.driver import Driven
+from rayrdma.framework.core.consensus.interface import UPGRADE
+from rayrdma.framework.core.coroutines.upgrade import CarryOver
+from rayrdma.framework.core.serde.calls import pack, unpack
+from rayrdma.framework.core.serde.state import dump_with_code
+from rayrdma.framework.core.serde.values import load
+from rayrdma.framework.replica.status_parts import task_status
+from tests.framework.core.coroutines.driver import Driven
 
 MODULE = "edited_shop"
 

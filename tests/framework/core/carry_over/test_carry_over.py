@@ -5,7 +5,7 @@ from contextlib import nullcontext
 import pytest
 
 import rayrdma
-from rayrdma.replication.coroutines.upgrade import MidRound
+from rayrdma.framework.core.coroutines.upgrade import MidRound
 
 pytestmark = pytest.mark.versions  # the checks read bytecode
 

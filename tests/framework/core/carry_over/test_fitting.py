@@ -5,12 +5,12 @@ from functools import reduce
 import pytest
 
 import rayrdma
-from rayrdma.replication.consensus.formats import FORMAT_WITH_CANCEL_TREES
-from rayrdma.replication.consensus.interface import UPGRADE, Moment
-from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.serde.conversion import SerializedInstance
-from rayrdma.replication.serde.state import dump_with_code
-from rayrdma.replication.serde.values import load, load_received
+from rayrdma.framework.core.consensus.interface import UPGRADE, Moment
+from rayrdma.framework.core.serde.calls import pack, unpack
+from rayrdma.framework.core.serde.conversion import SerializedInstance
+from rayrdma.framework.core.serde.state import dump_with_code
+from rayrdma.framework.core.serde.values import load, load_received
+from rayrdma.framework.earlier.formats import FORMAT_WITH_CANCEL_TREES
 
 pytestmark = pytest.mark.versions  # defaults are read from bytecode
 

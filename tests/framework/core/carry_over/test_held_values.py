@@ -5,9 +5,9 @@ from pathlib import Path
 import cloudpickle
 import pytest
 
-from rayrdma.replication.serde.state import dump_with_code
-from tests.replication.coroutines.frames import held_values
-from tests.replication.coroutines.frames.test_held_values import EXPECTED, finish
+from rayrdma.framework.core.serde.state import dump_with_code
+from tests.framework.core.coroutines.frames import held_values
+from tests.framework.core.coroutines.frames.test_held_values import EXPECTED, finish
 
 pytestmark = pytest.mark.versions
 

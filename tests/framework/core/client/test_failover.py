@@ -2,7 +2,7 @@
 
 from itertools import pairwise
 
-from rayrdma.replication.client.failover import (
+from rayrdma.framework.core.client.failover import (
     ARGUMENT_BYTES_PER_S,
     INITIAL_ATTEMPT_TIMEOUT_S,
     KEEP_SLOW_CONNECTION_S,
@@ -14,9 +14,9 @@ from rayrdma.replication.client.failover import (
     REPLICA_CHECK_INTERVAL_S,
     Failover,
 )
-from rayrdma.replication.consensus.entries import Command
-from rayrdma.replication.consensus.serving import ReadCall
-from rayrdma.replication.consensus.waits import WaitCall
+from rayrdma.framework.core.consensus.entries import Command
+from rayrdma.framework.core.consensus.serving import ReadCall
+from rayrdma.framework.core.consensus.waits import WaitCall
 
 READ, COMMAND, WAIT = ReadCall("get", b""), Command(1, 1, 1, "add", b""), WaitCall("get", b"", b"")
 

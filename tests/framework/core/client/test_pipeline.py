@@ -6,16 +6,16 @@ from itertools import count
 
 import pytest
 
+from rayrdma.framework.core.client import pipeline
+from rayrdma.framework.core.client.failover import Failover
+from rayrdma.framework.core.client.pipeline import Call, Pipeline
+from rayrdma.framework.core.client.session import AbandonedCommands, Session
+from rayrdma.framework.core.consensus.entries import Batch, Command, MemorySet, Open
+from rayrdma.framework.core.consensus.interface import StateMachine
+from rayrdma.framework.core.consensus.serving import ReadCall, Redirect, Response
+from rayrdma.framework.core.consensus.sessions import AskAgain, RequestRefused, Sessions
+from rayrdma.framework.core.consensus.waits import WaitCall
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.client import pipeline
-from rayrdma.replication.client.failover import Failover
-from rayrdma.replication.client.pipeline import Call, Pipeline
-from rayrdma.replication.client.session import AbandonedCommands, Session
-from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open
-from rayrdma.replication.consensus.interface import StateMachine
-from rayrdma.replication.consensus.serving import ReadCall, Redirect, Response
-from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused, Sessions
-from rayrdma.replication.consensus.waits import WaitCall
 
 SEEDS = range(300)
 

@@ -4,8 +4,8 @@ import contextlib
 import sys
 from itertools import count
 
-from rayrdma.replication.client.session import Session, noop_for
-from rayrdma.replication.consensus.sessions import RequestRefused, UnknownSession
+from rayrdma.framework.core.client.session import Session, noop_for
+from rayrdma.framework.core.consensus.sessions import RequestRefused, UnknownSession
 
 
 def opened():

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from contextlib import closing
 
+from rayrdma.framework.core.consensus.entries import LOG, NOTES, Batch, Entry, MemorySet, Open
+from rayrdma.framework.core.consensus.sessions import Sessions
+from rayrdma.framework.core.consensus.snapshots import Snapshots
 from rayrdma.laboratory.faults.plan import Crash
 from rayrdma.laboratory.log_harness.replicated_log import RegisterMachine, ReplicatedLog
 from rayrdma.laboratory.simulator.kernel import Kernel
 from rayrdma.laboratory.simulator.schedule import Constant
 from rayrdma.model.regions import ENCODE, Value
-from rayrdma.replication.consensus.entries import LOG, NOTES, Batch, Entry, MemorySet, Open
-from rayrdma.replication.consensus.sessions import Sessions
-from rayrdma.replication.consensus.snapshots import Snapshots
 from tests.mutation import known
 
 BEHIND, CLIENT = 1, 2

@@ -9,6 +9,18 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from rayrdma.framework.core.consensus import log_clock
+from rayrdma.framework.core.consensus.entries import Batch, Command, Expire, LogShape, MemorySet, Open, read_batch
+from rayrdma.framework.core.consensus.expiry import CHECK_TTL
+from rayrdma.framework.core.consensus.interface import Moment
+from rayrdma.framework.core.consensus.log import Replica
+from rayrdma.framework.core.consensus.log_clock import LogClock
+from rayrdma.framework.core.consensus.outages import MAX_OUTAGES, downtime_ns, with_outage
+from rayrdma.framework.core.consensus.serving import LOG_TIME, ClientRequest, ReadCall, Redirect, Response, Server
+from rayrdma.framework.core.consensus.sessions import AskAgain, RequestRefused, Sessions
+from rayrdma.framework.core.serde.calls import pack, unpack
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.context import lease_seconds_left, now, random
 from rayrdma.laboratory.faults.network import Network
 from rayrdma.laboratory.faults.plan import Crash, Partition, Pause
 from rayrdma.laboratory.mutants.diff import read_patches
@@ -17,18 +29,6 @@ from rayrdma.laboratory.simulator.kernel import Kernel
 from rayrdma.laboratory.simulator.schedule import Constant, PartitionedSchedule
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus import log_clock
-from rayrdma.replication.consensus.entries import Batch, Command, Expire, LogShape, MemorySet, Open, read_batch
-from rayrdma.replication.consensus.expiry import CHECK_TTL
-from rayrdma.replication.consensus.interface import Moment
-from rayrdma.replication.consensus.log import Replica
-from rayrdma.replication.consensus.log_clock import LogClock
-from rayrdma.replication.consensus.outages import MAX_OUTAGES, downtime_ns, with_outage
-from rayrdma.replication.consensus.serving import LOG_TIME, ClientRequest, ReadCall, Redirect, Response, Server
-from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused, Sessions
-from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.context import lease_seconds_left, now, random
 
 SECOND = 10**9
 HOUR, DAY = 3600, 86400

@@ -4,9 +4,9 @@ import random
 
 import pytest
 
+from rayrdma.framework.core.consensus.command_parts import join_parts, split_command
+from rayrdma.framework.core.consensus.entries import Command
 from rayrdma.model.regions import ENCODE, MIN_TAIL_BYTES
-from rayrdma.replication.consensus.command_parts import join_parts, split_command
-from rayrdma.replication.consensus.entries import Command
 
 
 @pytest.mark.sampled

@@ -6,7 +6,8 @@ from collections import defaultdict
 
 import pytest
 
-from rayrdma.actors.laboratory.coordinator import Coordinator
+from rayrdma.actors.coordinator import Coordinator
+from rayrdma.framework.core.consensus.entries import LOG, LogShape
 from rayrdma.laboratory.checks.observation import Observation
 from rayrdma.laboratory.checks.registry import check
 from rayrdma.laboratory.faults.plan import After, Crash
@@ -16,7 +17,6 @@ from rayrdma.laboratory.simulator.engine import simulate
 from rayrdma.model.operations import CHANGE_PERMISSION, READ, READ_RANGE, READ_REGION, WRITE, WRITE_RANGE
 from rayrdma.model.regions import Value
 from rayrdma.model.trace import Issued, Noted
-from rayrdma.replication.consensus.entries import LOG, LogShape
 
 MESSAGES = 2
 """Delays of a request and its answer."""

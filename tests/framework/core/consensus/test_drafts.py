@@ -7,14 +7,14 @@ from unittest.mock import Mock
 
 import pytest
 
+from rayrdma.framework.core.consensus.entries import NOTES, Chunk, LogShape, snapshot_region
+from rayrdma.framework.core.consensus.snapshots import Snapshots
 from rayrdma.laboratory.mutants.diff import read_patches
 from rayrdma.laboratory.simulator.kernel import Kernel
 from rayrdma.laboratory.simulator.schedule import Jitter
 from rayrdma.model.errors import ProtocolError
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.entries import NOTES, Chunk, LogShape, snapshot_region
-from rayrdma.replication.consensus.snapshots import Snapshots
 from tests.mutation import rejecting_missing_names
 from tests.simulation.mutants.mutant import Mutant
 from tests.simulation.test_execution_rules import install
@@ -135,7 +135,7 @@ def test_a_mutant_is_caught(patch, monkeypatch):
 
 @pytest.mark.parametrize("may_merge", [True, False])
 def test_a_takeover_frees_chunks_or_leaves_the_draft_due(monkeypatch, may_merge):
-    monkeypatch.setattr("rayrdma.replication.consensus.snapshots.MAX_MERGED_BYTES", 1000 * may_merge)
+    monkeypatch.setattr("rayrdma.framework.core.consensus.snapshots.MAX_MERGED_BYTES", 1000 * may_merge)
     snapshots = Snapshots(Mock(memories=[0]), SHAPE, lived=False)
     increments = [Chunk(slot, ENCODE(batches(slot, slot))) for slot in range(2, SHAPE.chunks)]
     assert snapshots.take_over([Chunk(1, b"state"), *increments], [])

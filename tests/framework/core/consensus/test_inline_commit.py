@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from rayrdma.actors.replicated.caller.sessions.connections import decode_reply
+from rayrdma.framework.caller.sessions.connections import decode_reply
+from rayrdma.framework.core.consensus.entries import Command, Open
+from rayrdma.framework.core.consensus.serving import ClientRequest
+from rayrdma.framework.core.serde.calls import unpack
 from rayrdma.laboratory.bench.log import ADD, GET, SteppedReplica, temporary_log_directory
-from rayrdma.replication.consensus.entries import Command, Open
-from rayrdma.replication.consensus.serving import ClientRequest
-from rayrdma.replication.serde.calls import unpack
 from rayrdma.transports.local_socket import LocalSocketClient
 
 COMMANDS = 3_000

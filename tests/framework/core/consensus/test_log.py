@@ -9,21 +9,21 @@ from typing import Any, ClassVar
 
 import pytest
 
+from rayrdma.framework.core.consensus.entries import Command, LogShape, MemorySet, Open
+from rayrdma.framework.core.consensus.interface import StateTooLarge
+from rayrdma.framework.core.consensus.log import Replica
+from rayrdma.framework.core.consensus.sessions import AskAgain, Opened, RequestRefused, Sessions
+from rayrdma.framework.core.executor.factory import create_sessions
+from rayrdma.framework.core.serde.calls import pack, unpack
+from rayrdma.framework.core.serde.values import dump
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.context import now
 from rayrdma.laboratory.faults.plan import Crash, Pause
 from rayrdma.laboratory.simulator.kernel import Kernel
 from rayrdma.laboratory.simulator.schedule import Constant
 from rayrdma.model.errors import UsageError
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Region, Value
-from rayrdma.replication.consensus.entries import Command, LogShape, MemorySet, Open
-from rayrdma.replication.consensus.interface import StateTooLarge
-from rayrdma.replication.consensus.log import Replica
-from rayrdma.replication.consensus.sessions import AskAgain, Opened, RequestRefused, Sessions
-from rayrdma.replication.executor.factory import create_sessions
-from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.serde.values import dump
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.context import now
 
 
 class Asked(Protocol):

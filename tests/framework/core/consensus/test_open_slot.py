@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from contextlib import closing
 
+from rayrdma.framework.core.client.pipeline import Call
 from rayrdma.laboratory.log_harness.replicated_log import SWAP, Client, Driver, ReplicatedLog
 from rayrdma.laboratory.simulator.kernel import Kernel
 from rayrdma.laboratory.simulator.schedule import Constant
 from rayrdma.model.regions import Value
-from rayrdma.replication.client.pipeline import Call
 from tests.mutation import known
 
 LEADER, FOLLOWER, CLIENT = range(3)

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from rayrdma.replication.consensus.entries import Command, CommandPart, LogShape, Open
-from rayrdma.replication.consensus.requests import RequestQueue
-from rayrdma.replication.consensus.sessions import AskAgain
+from rayrdma.framework.core.consensus.entries import Command, CommandPart, LogShape, Open
+from rayrdma.framework.core.consensus.requests import RequestQueue
+from rayrdma.framework.core.consensus.sessions import AskAgain
 
 
 def needs_own_slot(request: Any) -> bool:
@@ -35,7 +35,7 @@ def test_who_asks_again_for_what_waits_adds_nothing_and_is_the_one_who_is_told()
 
 @pytest.mark.parametrize("reject", [RequestQueue.reject_commands, RequestQueue.reject_all])
 def test_a_command_that_is_rejected_while_its_blobs_are_distributed_is_not_proposed(reject, monkeypatch) -> None:
-    monkeypatch.setattr("rayrdma.replication.consensus.requests.is_bundle", lambda data: data == b"large")
+    monkeypatch.setattr("rayrdma.framework.core.consensus.requests.is_bundle", lambda data: data == b"large")
     requests = RequestQueue(LogShape(), needs_own_slot)
     told: list[Any] = []
     large, behind, later = (Command(1, n, 1, "put", data) for n, data in enumerate([b"large", b"small", b"large"]))

@@ -9,13 +9,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from rayrdma.framework.core.consensus.command_parts import split_command
+from rayrdma.framework.core.consensus.entries import Batch, Command, MemorySet, Open, Request
+from rayrdma.framework.core.consensus.interface import Moment
+from rayrdma.framework.core.consensus.sessions import AskAgain, Forgotten, Opened, Sessions, UnknownSession
+from rayrdma.framework.core.serde.calls import pack, unpack
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.command_parts import split_command
-from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open, Request
-from rayrdma.replication.consensus.interface import Moment
-from rayrdma.replication.consensus.sessions import AskAgain, Forgotten, Opened, Sessions, UnknownSession
-from rayrdma.replication.serde.calls import pack, unpack
-from tests.replication.pool_members import LedActor
+from tests.framework.core.pool_members import LedActor
 
 
 class Adding:

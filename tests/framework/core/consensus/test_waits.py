@@ -10,14 +10,14 @@ from typing import Any
 
 import pytest
 
-from rayrdma.actors.replicated.caller.sessions.connections import decode_reply
+from rayrdma.framework.caller.sessions.connections import decode_reply
+from rayrdma.framework.core.consensus.entries import Command, Open
+from rayrdma.framework.core.consensus.serving import ClientRequest
+from rayrdma.framework.core.consensus.waits import WaitCall, digest_of
+from rayrdma.framework.core.serde.calls import NO_ARGUMENTS, unpack
+from rayrdma.framework.core.serde.values import dump
 from rayrdma.laboratory.bench.log import ADD, SteppedReplica, temporary_log_directory
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.entries import Command, Open
-from rayrdma.replication.consensus.serving import ClientRequest
-from rayrdma.replication.consensus.waits import WaitCall, digest_of
-from rayrdma.replication.serde.calls import NO_ARGUMENTS, unpack
-from rayrdma.replication.serde.values import dump
 from rayrdma.transports.local_socket import LocalSocketClient
 from rayrdma.transports.message_stream import LAST
 

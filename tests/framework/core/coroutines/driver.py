@@ -1,12 +1,12 @@
 """Drives a `CoroutineMachine` without a log."""
 
-from rayrdma.actors.replicated.construction.constructor import construct
-from rayrdma.actors.replicated.determinism.install import install
-from rayrdma.replication.consensus.interface import NO_STATE, TICK, Moment
-from rayrdma.replication.coroutines.construction import ConstructionLoop
-from rayrdma.replication.coroutines.machine import CoroutineMachine
-from rayrdma.replication.coroutines.protocol import CallSuspended, Tick
-from rayrdma.replication.serde.calls import pack, unpack
+from rayrdma.framework.construction.constructor import construct
+from rayrdma.framework.core.consensus.interface import NO_STATE, TICK, Moment
+from rayrdma.framework.core.coroutines.construction import ConstructionLoop
+from rayrdma.framework.core.coroutines.machine import CoroutineMachine
+from rayrdma.framework.core.coroutines.protocol import CallSuspended, Tick
+from rayrdma.framework.core.serde.calls import pack, unpack
+from rayrdma.framework.determinism.install import install
 from rayrdma.version import FORMAT
 
 START_NS = 1_900_000_000 * 10**9

@@ -8,7 +8,7 @@ from contextvars import Context
 import pytest
 
 import rayrdma
-from tests.replication.coroutines.driver import Driven
+from tests.framework.core.coroutines.driver import Driven
 
 pytestmark = pytest.mark.versions
 

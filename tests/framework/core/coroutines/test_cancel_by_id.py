@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from tests.replication.coroutines.driver import Driven
+from tests.framework.core.coroutines.driver import Driven
 
 
 async def fail():

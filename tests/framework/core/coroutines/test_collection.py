@@ -7,7 +7,7 @@ from pathlib import Path
 
 PROGRAM = """
 import asyncio, contextvars, gc
-from tests.replication.coroutines.driver import Driven
+from tests.framework.core.coroutines.driver import Driven
 
 class Waits:
     async def wait(self):
@@ -35,4 +35,4 @@ assert len(fillers) >= 10, len(fillers)
 
 def test_a_collection_within_the_setting_of_a_context_variable_corrupts_no_memory():
     environment = os.environ | {"PYTHONMALLOC": "debug"}  # so that a use after free crashes
-    subprocess.run([sys.executable, "-c", PROGRAM], env=environment, cwd=Path(__file__).parents[3], check=True)
+    subprocess.run([sys.executable, "-c", PROGRAM], env=environment, cwd=Path(__file__).parents[4], check=True)

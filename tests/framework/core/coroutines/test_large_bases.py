@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
+from rayrdma.framework.core.coroutines import machine, tail
+from rayrdma.framework.core.coroutines.planner import DRAIN_NS, Planner
 from rayrdma.laboratory.mutants.diff import read_patches
-from rayrdma.replication.coroutines import machine, tail
-from rayrdma.replication.coroutines.planner import DRAIN_NS, Planner
+from tests.framework.core.coroutines.driver import Driven
+from tests.framework.core.forks import Ballast, Forks
 from tests.mutation import rejecting_missing_names
-from tests.replication.coroutines.driver import Driven
-from tests.replication.forks import Ballast, Forks
 from tests.simulation.mutants.mutant import Mutant
 from tests.simulation.test_execution_rules import install
 

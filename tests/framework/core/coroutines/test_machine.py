@@ -11,13 +11,13 @@ from typing import ClassVar
 import pytest
 
 import rayrdma
-from rayrdma.replication.consensus.interface import UPGRADE
-from rayrdma.replication.coroutines import scheduler
-from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.methods import offers_async_methods, uses_event_loop
-from tests.replication.coroutines import patterns
-from tests.replication.coroutines.driver import Driven
+from rayrdma.framework.core.consensus.interface import UPGRADE
+from rayrdma.framework.core.coroutines import scheduler
+from rayrdma.framework.core.serde.calls import pack, unpack
+from rayrdma.framework.core.serde.values import load
+from rayrdma.framework.core.state_machine.methods import offers_async_methods, uses_event_loop
+from tests.framework.core.coroutines import patterns
+from tests.framework.core.coroutines.driver import Driven
 
 
 class Anything:

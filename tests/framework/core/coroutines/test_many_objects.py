@@ -4,18 +4,18 @@ import asyncio
 
 import pytest
 
-from rayrdma.replication.consensus.entries import MemorySet
-from rayrdma.replication.consensus.interface import Moment
-from rayrdma.replication.coroutines import comparison, tail, validation
-from rayrdma.replication.coroutines.machine import CoroutineMachine
-from rayrdma.replication.coroutines.planner import Planner
-from rayrdma.replication.executor.auditor import Host
-from rayrdma.replication.executor.factory import create_sessions
-from rayrdma.replication.serde.calls import NO_ARGUMENTS, pack
-from rayrdma.replication.state_machine.atomic import AtomicMachine
-from rayrdma.replication.state_machine.background_copy import MIN_BACKGROUND_BYTES
-from tests.replication.coroutines.driver import Driven
-from tests.replication.forks import Forks
+from rayrdma.framework.core.consensus.entries import MemorySet
+from rayrdma.framework.core.consensus.interface import Moment
+from rayrdma.framework.core.coroutines import comparison, tail, validation
+from rayrdma.framework.core.coroutines.machine import CoroutineMachine
+from rayrdma.framework.core.coroutines.planner import Planner
+from rayrdma.framework.core.executor.auditor import Host
+from rayrdma.framework.core.executor.factory import create_sessions
+from rayrdma.framework.core.serde.calls import NO_ARGUMENTS, pack
+from rayrdma.framework.core.state_machine.atomic import AtomicMachine
+from rayrdma.framework.core.state_machine.background_copy import MIN_BACKGROUND_BYTES
+from tests.framework.core.coroutines.driver import Driven
+from tests.framework.core.forks import Forks
 
 pytestmark = [pytest.mark.live, pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")]
 LIMIT = 40

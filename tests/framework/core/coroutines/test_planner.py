@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from rayrdma.replication.coroutines import tail
-from rayrdma.replication.coroutines.planner import CLEANUP_NS, DRAIN_NS, Planner
-from tests.replication.coroutines.driver import Driven
+from rayrdma.framework.core.coroutines import tail
+from rayrdma.framework.core.coroutines.planner import CLEANUP_NS, DRAIN_NS, Planner
+from tests.framework.core.coroutines.driver import Driven
 
 
 class Lingering:

@@ -6,10 +6,10 @@ from contextlib import contextmanager
 import pytest
 
 import rayrdma
-from rayrdma.replication.consensus.interface import UPGRADE
-from rayrdma.replication.serde.calls import pack, unpack
-from tests.replication.coroutines.driver import Driven
-from tests.replication.coroutines.test_machine import upgrade
+from rayrdma.framework.core.consensus.interface import UPGRADE
+from rayrdma.framework.core.serde.calls import pack, unpack
+from tests.framework.core.coroutines.driver import Driven
+from tests.framework.core.coroutines.test_machine import upgrade
 
 pytestmark = pytest.mark.versions  # the checks read bytecode
 

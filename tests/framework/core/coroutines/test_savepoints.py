@@ -5,13 +5,13 @@ from itertools import count
 
 import pytest
 
-from rayrdma.replication.consensus.entries import MemorySet
-from rayrdma.replication.consensus.interface import Moment
-from rayrdma.replication.coroutines.machine import CoroutineMachine
-from rayrdma.replication.executor.commands import Replaced
-from rayrdma.replication.executor.factory import create_sessions
-from rayrdma.replication.serde.calls import NO_ARGUMENTS
-from rayrdma.replication.state_machine import actor_machine
+from rayrdma.framework.core.consensus.entries import MemorySet
+from rayrdma.framework.core.consensus.interface import Moment
+from rayrdma.framework.core.coroutines.machine import CoroutineMachine
+from rayrdma.framework.core.executor.commands import Replaced
+from rayrdma.framework.core.executor.factory import create_sessions
+from rayrdma.framework.core.serde.calls import NO_ARGUMENTS
+from rayrdma.framework.core.state_machine import actor_machine
 
 OUTSIDE = count(1)
 

@@ -6,14 +6,14 @@ import sys
 
 import pytest
 
-from rayrdma.replication.consensus.interface import Moment
-from rayrdma.replication.coroutines import comparison, tail
-from rayrdma.replication.coroutines.frames import contents, liveness
-from rayrdma.replication.coroutines.frames.liveness import is_live
-from rayrdma.replication.coroutines.protocol import CallSuspended
-from rayrdma.replication.serde.calls import error_class_name, error_in, unpack
-from tests.replication.coroutines import patterns
-from tests.replication.coroutines.driver import Driven
+from rayrdma.framework.core.consensus.interface import Moment
+from rayrdma.framework.core.coroutines import comparison, tail
+from rayrdma.framework.core.coroutines.frames import contents, liveness
+from rayrdma.framework.core.coroutines.frames.liveness import is_live
+from rayrdma.framework.core.coroutines.protocol import CallSuspended
+from rayrdma.framework.core.serde.calls import error_class_name, error_in, unpack
+from tests.framework.core.coroutines import patterns
+from tests.framework.core.coroutines.driver import Driven
 
 
 def outcome(packed):

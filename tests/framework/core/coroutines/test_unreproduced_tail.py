@@ -3,14 +3,14 @@
 import asyncio
 from itertools import count
 
-from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open
-from rayrdma.replication.consensus.interface import Moment
-from rayrdma.replication.consensus.sessions import POSITIONS_PER_SLOT
-from rayrdma.replication.coroutines.machine import CoroutineMachine
-from rayrdma.replication.executor.auditor import Host
-from rayrdma.replication.executor.factory import create_sessions
-from rayrdma.replication.executor.follower import LOST_RESULT
-from rayrdma.replication.serde.calls import NO_ARGUMENTS
+from rayrdma.framework.core.consensus.entries import Batch, Command, MemorySet, Open
+from rayrdma.framework.core.consensus.interface import Moment
+from rayrdma.framework.core.consensus.sessions import POSITIONS_PER_SLOT
+from rayrdma.framework.core.coroutines.machine import CoroutineMachine
+from rayrdma.framework.core.executor.auditor import Host
+from rayrdma.framework.core.executor.factory import create_sessions
+from rayrdma.framework.core.executor.follower import LOST_RESULT
+from rayrdma.framework.core.serde.calls import NO_ARGUMENTS
 
 OUTSIDE = count(1)
 

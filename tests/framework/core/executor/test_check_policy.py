@@ -7,20 +7,20 @@ from fractions import Fraction
 import numpy
 import pytest
 
-from rayrdma.replication.consensus.interface import Moment
-from rayrdma.replication.executor.budget import BURST_NS, WorkBudget
-from rayrdma.replication.executor.check_policy import (
+from rayrdma.framework.core.consensus.interface import Moment
+from rayrdma.framework.core.executor.budget import BURST_NS, WorkBudget
+from rayrdma.framework.core.executor.check_policy import (
     is_cheap,
     may_jump_past,
     may_multiply,
     may_reach,
     record_check,
 )
-from rayrdma.replication.executor.commands import MethodInfo
-from rayrdma.replication.serde.calls import pack, pack_exception
-from rayrdma.replication.serde.digest import WorkMeter
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.background_copy import INSTANCE_COST_BYTES, copy_cost
+from rayrdma.framework.core.executor.commands import MethodInfo
+from rayrdma.framework.core.serde.calls import pack, pack_exception
+from rayrdma.framework.core.serde.digest import WorkMeter
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.background_copy import INSTANCE_COST_BYTES, copy_cost
 
 KB, MB, SECOND = 1 << 10, 1 << 20, 10**9
 

@@ -6,16 +6,16 @@ from functools import partial
 
 import pytest
 
-from rayrdma.actors.replicated.common.forked_call import fork_paused_call
-from rayrdma.replication.consensus.entries import STATE, Batch, Command, MemorySet, Open
-from rayrdma.replication.consensus.sessions import POSITIONS_PER_SLOT
-from rayrdma.replication.executor.auditor import Host
-from rayrdma.replication.executor.commands import MethodInfo
-from rayrdma.replication.executor.factory import create_sessions
-from rayrdma.replication.executor.follower import Report
-from rayrdma.replication.executor.follower_trials import FollowerTrials
-from rayrdma.replication.serde.calls import pack
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.common.forked_call import fork_paused_call
+from rayrdma.framework.core.consensus.entries import STATE, Batch, Command, MemorySet, Open
+from rayrdma.framework.core.consensus.sessions import POSITIONS_PER_SLOT
+from rayrdma.framework.core.executor.auditor import Host
+from rayrdma.framework.core.executor.commands import MethodInfo
+from rayrdma.framework.core.executor.factory import create_sessions
+from rayrdma.framework.core.executor.follower import Report
+from rayrdma.framework.core.executor.follower_trials import FollowerTrials
+from rayrdma.framework.core.serde.calls import pack
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
 
 
 class Row:

@@ -4,7 +4,7 @@ import pickle
 
 import pytest
 
-from rayrdma.replication.executor.trial import reorder
+from rayrdma.framework.core.executor.trial import reorder
 
 
 @pytest.mark.parametrize("size", [2, 3, 10, 100])

@@ -13,9 +13,9 @@ from msgspec import msgpack
 from pydantic import BaseModel
 
 from rayrdma import UsageError
-from rayrdma.replication.inspection.state import StateView, read_state
-from rayrdma.replication.inspection.values import describe
-from rayrdma.replication.serde.calls import pack, unpack
+from rayrdma.framework.core.inspection.state import StateView, read_state
+from rayrdma.framework.core.inspection.values import describe
+from rayrdma.framework.core.serde.calls import pack, unpack
 
 
 @dataclass(slots=True)

@@ -8,19 +8,19 @@ import msgspec
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.persistence import backups, records
-from rayrdma.actors.replicated.persistence.pool_replay import read_stored_state
-from rayrdma.actors.replicated.replica import journaler
+from rayrdma.framework.core.consensus.entries import Batch
+from rayrdma.framework.core.consensus.interface import Moment
+from rayrdma.framework.core.lifecycle.replay import StoredBatch, read_stored_batch
+from rayrdma.framework.earlier.formats import UNNUMBERED, command_format, snapshot_format
+from rayrdma.framework.persistence import backups, records
+from rayrdma.framework.persistence.pool_replay import read_stored_state
+from rayrdma.framework.replica import journaler
+from rayrdma.framework.storage.paths import actor_path_of
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.entries import Batch
-from rayrdma.replication.consensus.formats import UNNUMBERED, command_format, snapshot_format
-from rayrdma.replication.consensus.interface import Moment
-from rayrdma.replication.lifecycle.replay import StoredBatch, read_stored_batch
-from rayrdma.storage.paths import actor_path_of
 from rayrdma.version import FORMAT
 from tests.released.depot_files import ARCHIVES, files_of, records_in
 
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[4]
 
 
 @pytest.mark.parametrize(("release", "expected"), [("5ff93e9", 3), ("b1d32aa9", 4), ("1556f0b7", 5), ("8423f0c3", 6)])
@@ -81,7 +81,7 @@ def test_new_storage_has_the_number(simulated_cluster, tmp_path):
 def test_a_later_format_is_refused_in_one_line(simulated_cluster, tmp_path, monkeypatch, writer):
     with monkeypatch.context() as later_release:
         later_release.setattr(writer, "FORMAT", FORMAT + 1)
-        later_release.setattr("rayrdma.replication.consensus.formats.FORMAT", FORMAT + 1)
+        later_release.setattr("rayrdma.framework.earlier.formats.FORMAT", FORMAT + 1)
         store_a_call(tmp_path)
     simulated_cluster.restart()
     with pytest.raises(rayrdma.EnvironmentProblem, match=f"stored in format {FORMAT + 1}, .* install") as refusal:
@@ -96,7 +96,7 @@ def test_a_later_pool_is_named_and_does_not_hide_the_members_of_others(simulated
     with monkeypatch.context() as later_release:
         create("member", "present")
         later_release.setattr(records, "FORMAT", FORMAT + 1)
-        later_release.setattr("rayrdma.replication.consensus.formats.FORMAT", FORMAT + 1)
+        later_release.setattr("rayrdma.framework.earlier.formats.FORMAT", FORMAT + 1)
         create("other", "later")
     simulated_cluster.restart()
     assert backups._pooled_backup(str(tmp_path), "member", None).snapshot.format == FORMAT
@@ -106,7 +106,7 @@ def test_a_later_pool_is_named_and_does_not_hide_the_members_of_others(simulated
 
 def test_each_new_moment_states_its_format():
     """Otherwise its key would pass for a sign, and a new command would run under the rules of a release."""
-    texts = [path.read_text() for folder in ("actors", "rayrdma/replication") for path in (ROOT / folder).rglob("*.py")]
+    texts = [path.read_text() for path in (ROOT / "rayrdma/framework").rglob("*.py")]
     nodes = [node for text in texts if "Moment(" in text for node in ast.walk(ast.parse(text))]
     calls = [ast.unparse(node) for node in nodes if isinstance(node, ast.Call) and ast.unparse(node.func) == "Moment"]
     assert calls

@@ -8,22 +8,22 @@ from types import ModuleType, SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
+from rayrdma.framework.core.consensus.entries import Audit, Batch, Command, MemorySet, Open, Outcome
+from rayrdma.framework.core.consensus.interface import HUGE_SNAPSHOT_BYTES
+from rayrdma.framework.core.consensus.sessions import POSITIONS_PER_SLOT
+from rayrdma.framework.core.executor import auditor, executor, factory, follower, stand_alone, trial_schedule
+from rayrdma.framework.core.executor.auditor import Host
+from rayrdma.framework.core.lifecycle import replay
+from rayrdma.framework.core.serde.calls import pack
+from rayrdma.framework.core.serde.values import dump
+from rayrdma.framework.core.state_machine import outcomes, verifier
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.atomic import AtomicMachine
+from rayrdma.framework.core.state_machine.outbox_records import OUTBOX_PREFIX, Message, Receive
 from rayrdma.laboratory.mutants.diff import read_patches
 from rayrdma.laboratory.mutants.mutant import mutate
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.entries import Audit, Batch, Command, MemorySet, Open, Outcome
-from rayrdma.replication.consensus.interface import HUGE_SNAPSHOT_BYTES
-from rayrdma.replication.consensus.sessions import POSITIONS_PER_SLOT
-from rayrdma.replication.executor import auditor, executor, factory, follower, stand_alone, trial_schedule
-from rayrdma.replication.executor.auditor import Host
-from rayrdma.replication.lifecycle import replay
-from rayrdma.replication.serde.calls import pack
-from rayrdma.replication.serde.values import dump
-from rayrdma.replication.state_machine import outcomes, verifier
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.atomic import AtomicMachine
-from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, Message, Receive
 from rayrdma.version import FORMAT
 from tests.mutation import rejecting_missing_names
 

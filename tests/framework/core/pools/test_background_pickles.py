@@ -9,14 +9,14 @@ from pathlib import Path
 
 import pytest
 
+from rayrdma.framework.core.consensus.interface import TRANSACTION, Moment
+from rayrdma.framework.core.pools import member_calls, member_table, members
+from rayrdma.framework.core.pools.member_table import MAX_FORKS
+from rayrdma.framework.core.serde.calls import pack, unpack
 from rayrdma.laboratory.mutants.diff import read_patches
-from rayrdma.replication.consensus.interface import TRANSACTION, Moment
-from rayrdma.replication.pools import member_calls, member_table, members
-from rayrdma.replication.pools.member_table import MAX_FORKS
-from rayrdma.replication.serde.calls import pack, unpack
+from tests.framework.core.pool_members import Led, replica
+from tests.framework.core.pools.test_pool import Account, money, step
 from tests.mutation import rejecting_missing_names
-from tests.replication.pool_members import Led, replica
-from tests.replication.pools.test_pool import Account, money, step
 from tests.simulation.mutants.mutant import Mutant
 from tests.simulation.test_execution_rules import install
 

@@ -9,19 +9,15 @@ import pytest
 from msgspec.msgpack import decode
 
 import rayrdma
-from rayrdma.actors.replicated.persistence.pool_replay import read_export
-from rayrdma.actors.replicated.primitives.collections import Count, Entries
-from rayrdma.actors.replicated.primitives.lock_state import Leases
-from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.entries import Batch
-from rayrdma.replication.consensus.interface import TRANSACTION, UPGRADE, CodeUnavailable, StateTooLarge
-from rayrdma.replication.executor import member_checks
-from rayrdma.replication.pools import pool_machine as pools
-from rayrdma.replication.pools.markers import ExecutionMarkers
-from rayrdma.replication.pools.member_calls import COMMANDS_PER_MAINTENANCE, SLOW_CALL_NS
-from rayrdma.replication.pools.member_table import MAX_MEMBER_BYTES, UNLOAD_AFTER_IDLE_NS, NotHere
-from rayrdma.replication.pools.members import POOLED_REF_MODULE, Member
-from rayrdma.replication.pools.pool_machine import (
+from rayrdma.framework.core.consensus.entries import Batch
+from rayrdma.framework.core.consensus.interface import TRANSACTION, UPGRADE, CodeUnavailable, StateTooLarge
+from rayrdma.framework.core.executor import member_checks
+from rayrdma.framework.core.pools import pool_machine as pools
+from rayrdma.framework.core.pools.markers import ExecutionMarkers
+from rayrdma.framework.core.pools.member_calls import COMMANDS_PER_MAINTENANCE, SLOW_CALL_NS
+from rayrdma.framework.core.pools.member_table import MAX_MEMBER_BYTES, UNLOAD_AFTER_IDLE_NS, NotHere
+from rayrdma.framework.core.pools.members import POOLED_REF_MODULE, Member
+from rayrdma.framework.core.pools.pool_machine import (
     CLOSE_POOL,
     CREATE_MEMBER,
     EXPORT_MEMBER,
@@ -34,10 +30,14 @@ from rayrdma.replication.pools.pool_machine import (
     Chores,
     PoolFull,
 )
-from rayrdma.replication.serde import instance
-from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.context import call_within_pool
-from tests.replication.pool_members import SECOND, Led, making, pooled, replica
+from rayrdma.framework.core.serde import instance
+from rayrdma.framework.core.serde.calls import pack, unpack
+from rayrdma.framework.core.state_machine.context import call_within_pool
+from rayrdma.framework.persistence.pool_replay import read_export
+from rayrdma.framework.primitives.collections import Count, Entries
+from rayrdma.framework.primitives.lock_state import Leases
+from rayrdma.model.errors import UsageError
+from tests.framework.core.pool_members import SECOND, Led, making, pooled, replica
 
 RAN = Counter()
 

@@ -11,20 +11,20 @@ from types import SimpleNamespace
 
 import pytest
 
+from rayrdma.framework.core.consensus.entries import Batch, Command, MemorySet, Open
+from rayrdma.framework.core.consensus.interface import REFUSE, TRANSACTION
+from rayrdma.framework.core.executor import member_checks, pooled
+from rayrdma.framework.core.executor.factory import NO_HOST
+from rayrdma.framework.core.pools import member_calls, member_table, members, pool_machine
+from rayrdma.framework.core.pools.pool_machine import CREATE_MEMBER, STOP_MEMBER
+from rayrdma.framework.core.serde.calls import error_in, pack, unpack
+from rayrdma.framework.core.state_machine import unit
+from rayrdma.framework.core.state_machine.context import call_within_pool
 from rayrdma.laboratory.mutants.diff import read_patches
 from rayrdma.laboratory.mutants.mutant import mutate
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open
-from rayrdma.replication.consensus.interface import REFUSE, TRANSACTION
-from rayrdma.replication.executor import member_checks, pooled
-from rayrdma.replication.executor.factory import NO_HOST
-from rayrdma.replication.pools import member_calls, member_table, members, pool_machine
-from rayrdma.replication.pools.pool_machine import CREATE_MEMBER, STOP_MEMBER
-from rayrdma.replication.serde.calls import error_in, pack, unpack
-from rayrdma.replication.state_machine import unit
-from rayrdma.replication.state_machine.context import call_within_pool
+from tests.framework.core.pool_members import ROOMY, Led, making
 from tests.mutation import rejecting_missing_names
-from tests.replication.pool_members import ROOMY, Led, making
 from tests.schedules import schedules
 
 

@@ -4,7 +4,7 @@ from hashlib import blake2b
 from marshal import dumps
 from typing import Any, TypeAlias
 
-from rayrdma.replication.serde.digest import MARSHAL_TYPES, Opener
+from rayrdma.framework.core.serde.digest import MARSHAL_TYPES, Opener
 
 ITEMS_PER_CHUNK = 100
 MAX_ROUNDS = 100

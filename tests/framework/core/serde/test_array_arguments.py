@@ -9,13 +9,13 @@ from operator import attrgetter
 import numpy as np
 import pytest
 
-from rayrdma.replication.pools.members import POOLED_REF_MODULE, has_pooled_handle
-from rayrdma.replication.serde.array_arguments import DataUnpickler
-from rayrdma.replication.serde.calls import pack, small_object_bytes
-from rayrdma.replication.serde.payloads import mentions
-from rayrdma.replication.serde.state import is_smaller
-from rayrdma.replication.serde.values import dump_state, load
-from rayrdma.replication.state_machine.background_copy import is_slow_to_pickle
+from rayrdma.framework.core.pools.members import POOLED_REF_MODULE, has_pooled_handle
+from rayrdma.framework.core.serde.array_arguments import DataUnpickler
+from rayrdma.framework.core.serde.calls import pack, small_object_bytes
+from rayrdma.framework.core.serde.payloads import mentions
+from rayrdma.framework.core.serde.state import is_smaller
+from rayrdma.framework.core.serde.values import dump_state, load
+from rayrdma.framework.core.state_machine.background_copy import is_slow_to_pickle
 
 SIZE = 4_000_000
 

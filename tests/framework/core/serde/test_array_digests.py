@@ -4,9 +4,9 @@ from types import SimpleNamespace
 
 import numpy as np
 
-from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.outcomes import has_digest
+from rayrdma.framework.core.serde.digest import digest
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.outcomes import has_digest
 
 
 def machine_with(array):

@@ -6,11 +6,11 @@ from decimal import Decimal
 import pyarrow as pa
 import pytest
 
-from rayrdma.replication.serde.calls import pack
-from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.inputs import dump_result
-from rayrdma.replication.serde.instance import pack_state
-from rayrdma.replication.serde.values import dump, load
+from rayrdma.framework.core.serde.calls import pack
+from rayrdma.framework.core.serde.digest import digest
+from rayrdma.framework.core.serde.inputs import dump_result
+from rayrdma.framework.core.serde.instance import pack_state
+from rayrdma.framework.core.serde.values import dump, load
 
 ROWS = 5000
 

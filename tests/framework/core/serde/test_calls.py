@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from rayrdma.replication.serde.calls import MethodError, make_portable, pack_exception, unpack
+from rayrdma.framework.core.serde.calls import MethodError, make_portable, pack_exception, unpack
 
 
 class Declined(Exception):

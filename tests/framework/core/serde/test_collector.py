@@ -3,10 +3,10 @@ import pickle
 
 import pytest
 
-from rayrdma.replication.serde.collector import resume_in_child, without_collections
-from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.instance import load_state
-from rayrdma.replication.serde.values import load_snapshot
+from rayrdma.framework.core.serde.collector import resume_in_child, without_collections
+from rayrdma.framework.core.serde.digest import digest
+from rayrdma.framework.core.serde.instance import load_state
+from rayrdma.framework.core.serde.values import load_snapshot
 
 ROWS = [[[number]] for number in range(20_000)]
 

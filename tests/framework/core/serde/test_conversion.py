@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from rayrdma.replication.serde.conversion import SerializedInstance
+from rayrdma.framework.core.serde.conversion import SerializedInstance
 
 REFERENCES = {
     "bound method": lambda actor: {"add": actor.add},

@@ -15,9 +15,9 @@ import numpy
 import pytest
 from hypothesis import given
 
-from rayrdma.replication.serde import digest as digests
-from rayrdma.replication.serde.digest import digest
-from tests.replication.states import STATES, Colour, Order, Point, Slots
+from rayrdma.framework.core.serde import digest as digests
+from rayrdma.framework.core.serde.digest import digest
+from tests.framework.core.states import STATES, Colour, Order, Point, Slots
 
 
 @pytest.mark.slow
@@ -29,8 +29,8 @@ def test_a_copy_has_the_same_digest(state: Any) -> None:
 @pytest.fixture(scope="module")
 def elsewhere() -> Iterator[list[subprocess.Popen[bytes]]]:
     """Two processes that hash text in different ways."""
-    command = [sys.executable, "-m", "tests.replication.states"]
-    root = Path(__file__).parents[3]
+    command = [sys.executable, "-m", "tests.framework.core.states"]
+    root = Path(__file__).parents[4]
     others = [
         subprocess.Popen(
             command,

@@ -11,10 +11,10 @@ from zlib import crc32
 import pydantic
 import pytest
 
-from rayrdma.replication.serde import digest as digests
-from rayrdma.replication.serde.decimal_settings import DECIMAL_ATTRIBUTE
-from rayrdma.replication.serde.digest import decompose_part, digest
-from tests.replication.serde.reference_digest import reference_digest
+from rayrdma.framework.core.serde import digest as digests
+from rayrdma.framework.core.serde.decimal_settings import DECIMAL_ATTRIBUTE
+from rayrdma.framework.core.serde.digest import decompose_part, digest
+from tests.framework.core.serde.reference_digest import reference_digest
 
 Point = namedtuple("Point", "x y")
 

@@ -6,7 +6,7 @@ import sys
 import pytest
 
 import rayrdma
-from rayrdma.replication.serde.values import dump, load_received
+from rayrdma.framework.core.serde.values import dump, load_received
 from rayrdma.testing import SimulatedCluster
 
 SOURCE = """

@@ -21,11 +21,11 @@ import pandas as pd
 import pytest
 
 import rayrdma
-from rayrdma.actors.replicated.watch.garbage import Garbage
-from rayrdma.actors.replicated.watch.leftovers import Leftovers
-from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.instance import load_state, pack_initial_state, pack_state
-from rayrdma.replication.serde.refusals import tolerating_resources
+from rayrdma.framework.core.serde.digest import digest
+from rayrdma.framework.core.serde.instance import load_state, pack_initial_state, pack_state
+from rayrdma.framework.core.serde.refusals import tolerating_resources
+from rayrdma.framework.watch.garbage import Garbage
+from rayrdma.framework.watch.leftovers import Leftovers
 from rayrdma.testing import SimulatedCluster
 
 

@@ -5,11 +5,11 @@ from collections import Counter, defaultdict
 import pytest
 from ray.util.metrics import Gauge
 
-from rayrdma.replication.serde.conversion import SerializedInstance
-from rayrdma.replication.serde.instance import load_state, pack_state
-from rayrdma.replication.serde.refusals import tolerating_resources
-from rayrdma.replication.serde.state import dump_with_code
-from rayrdma.replication.serde.values import load
+from rayrdma.framework.core.serde.conversion import SerializedInstance
+from rayrdma.framework.core.serde.instance import load_state, pack_state
+from rayrdma.framework.core.serde.refusals import tolerating_resources
+from rayrdma.framework.core.serde.state import dump_with_code
+from rayrdma.framework.core.serde.values import load
 
 
 class Unset:

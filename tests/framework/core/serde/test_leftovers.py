@@ -9,8 +9,8 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.replicated.watch import leftovers
-from rayrdma.replication.coroutines.machine_bases import BaseLayer
+from rayrdma.framework.core.coroutines.machine_bases import BaseLayer
+from rayrdma.framework.watch import leftovers
 from rayrdma.testing import SimulatedCluster
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*is not copied faithfully")

@@ -3,7 +3,7 @@
 import copyreg
 import sys
 
-from rayrdma.replication.serde.instance import load_state, pack_state
+from rayrdma.framework.core.serde.instance import load_state, pack_state
 
 ROWS = 5_000
 

@@ -2,8 +2,8 @@
 
 from types import SimpleNamespace
 
-from rayrdma.replication.serde import pickling
-from rayrdma.replication.serde.values import dump, load_own
+from rayrdma.framework.core.serde import pickling
+from rayrdma.framework.core.serde.values import dump, load_own
 
 
 def test_a_reducer_is_looked_up_once_for_each_pickle(monkeypatch):

@@ -10,9 +10,9 @@ import pydantic
 import pytest
 
 import rayrdma
-from rayrdma.replication.serde.calls import pack, pack_with_result
-from rayrdma.replication.serde.references import IS_NEW_CALL
-from rayrdma.replication.serde.values import load, load_received
+from rayrdma.framework.core.serde.calls import pack, pack_with_result
+from rayrdma.framework.core.serde.references import IS_NEW_CALL
+from rayrdma.framework.core.serde.values import load, load_received
 from rayrdma.testing import SimulatedCluster
 
 pytestmark = pytest.mark.versions  # constructors are read from bytecode

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import numpy
 import pytest
 
-from rayrdma.replication.serde.result_digest import result_digest
+from rayrdma.framework.core.serde.result_digest import result_digest
 
 
 def in_cycle(value):

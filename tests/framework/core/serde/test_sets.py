@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 from pydantic import BaseModel
 
-from rayrdma.replication.serde.sets import MAX_SEARCHED_PARTS, has_own_set, sets_in
+from rayrdma.framework.core.serde.sets import MAX_SEARCHED_PARTS, has_own_set, sets_in
 
 
 class Job(BaseModel):

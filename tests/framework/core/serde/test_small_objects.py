@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from rayrdma.replication.serde.calls import pack, small_object_bytes
+from rayrdma.framework.core.serde.calls import pack, small_object_bytes
 
 SIZE = 200_000
 BUFFERS = [

@@ -12,15 +12,15 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from rayrdma.framework.core.serde.conversion import SerializedInstance, missing_field_error
+from rayrdma.framework.core.serde.digest import digest
+from rayrdma.framework.core.serde.instance import load_state, pack_initial_state, pack_state
+from rayrdma.framework.core.serde.refusals import tolerating_resources
+from rayrdma.framework.core.serde.state import dump_with_code, is_smaller
+from rayrdma.framework.core.serde.values import check_copyable, load
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.serde.conversion import SerializedInstance, missing_field_error
-from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.instance import load_state, pack_initial_state, pack_state
-from rayrdma.replication.serde.refusals import tolerating_resources
-from rayrdma.replication.serde.state import dump_with_code, is_smaller
-from rayrdma.replication.serde.values import check_copyable, load
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from tests.replication.states import TOO_DEEP
+from tests.framework.core.states import TOO_DEEP
 
 
 class State:

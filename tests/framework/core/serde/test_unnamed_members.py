@@ -6,7 +6,7 @@ import sys
 import pytest
 
 import rayrdma
-from rayrdma.replication.serde import enum_members
+from rayrdma.framework.core.serde import enum_members
 from rayrdma.testing import SimulatedCluster
 
 SOURCE = """

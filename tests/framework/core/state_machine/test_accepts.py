@@ -2,9 +2,9 @@
 
 from itertools import count
 
-from rayrdma.replication.consensus.entries import Open
-from rayrdma.replication.consensus.interface import ACCEPT_STATE
-from tests.replication.pool_members import LedActor
+from rayrdma.framework.core.consensus.entries import Open
+from rayrdma.framework.core.consensus.interface import ACCEPT_STATE
+from tests.framework.core.pool_members import LedActor
 
 OUTSIDE = count()
 

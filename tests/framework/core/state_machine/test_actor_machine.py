@@ -15,12 +15,12 @@ from typing import Any
 import numpy
 import pytest
 
+from rayrdma.framework.core.consensus.interface import READ_MOMENT, Moment
+from rayrdma.framework.core.serde.calls import MethodError, pack, pack_exception, raised_in, unpack
+from rayrdma.framework.core.serde.values import dump
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.context import now, random
 from rayrdma.model.errors import EnvironmentProblem, UsageError
-from rayrdma.replication.consensus.interface import READ_MOMENT, Moment
-from rayrdma.replication.serde.calls import MethodError, pack, pack_exception, raised_in, unpack
-from rayrdma.replication.serde.values import dump
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.context import now, random
 
 NOON = Moment(1_700_000_000_500_000_000, seed=7)
 
@@ -243,9 +243,9 @@ def test_a_part_of_an_array_is_sent_without_the_rest() -> None:
 
 SCRIPT = """
 import functools, pickle, sys
-from rayrdma.replication.consensus.interface import Moment
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.serde.calls import pack
+from rayrdma.framework.core.consensus.interface import Moment
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.serde.calls import pack
 class Tally:
     def __init__(self): self.seen = []
     @functools.cached_property

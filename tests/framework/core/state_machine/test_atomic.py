@@ -11,13 +11,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rayrdma.replication.consensus.interface import READ_MOMENT, Moment
-from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.state_machine import atomic, unit
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.atomic import AtomicMachine
-from rayrdma.replication.state_machine.context import random
+from rayrdma.framework.core.consensus.interface import READ_MOMENT, Moment
+from rayrdma.framework.core.serde.calls import pack, unpack
+from rayrdma.framework.core.serde.digest import digest
+from rayrdma.framework.core.state_machine import atomic, unit
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.atomic import AtomicMachine
+from rayrdma.framework.core.state_machine.context import random
 
 
 class Bank:

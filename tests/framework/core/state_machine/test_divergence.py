@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.replication.consensus.entries import Audit, Outcome
-from rayrdma.replication.executor.auditor import Host
-from rayrdma.replication.state_machine.verifier import Verifier
+from rayrdma.framework.core.consensus.entries import Audit, Outcome
+from rayrdma.framework.core.executor.auditor import Host
+from rayrdma.framework.core.state_machine.verifier import Verifier
 from rayrdma.version import DIGEST_FORMAT
-from tests.replication.pool_members import LedActor
-from tests.replication.state_machine.test_actor_machine import Account
+from tests.framework.core.pool_members import LedActor
+from tests.framework.core.state_machine.test_actor_machine import Account
 
 DIFFERS = "produces a different state than it did originally"
 
@@ -119,15 +119,15 @@ sys.stdout.buffer.write(pickle.dumps([each.text for each in leader.follower().ve
 """
 PRELUDE = """
 import pickle, sys
-from tests.replication.pool_members import LedActor
-from tests.replication.state_machine.test_actor_machine import Account
+from tests.framework.core.pool_members import LedActor
+from tests.framework.core.state_machine.test_actor_machine import Account
 Account.spread = lambda self, words: self.seen.update(dict.fromkeys(set(words), 0))
 """
 
 
 def run(script, hash_seed, stdin=b""):
     command, env = [sys.executable, "-c", PRELUDE + script], os.environ | {"PYTHONHASHSEED": hash_seed}
-    root = Path(__file__).parents[3]
+    root = Path(__file__).parents[4]
     return subprocess.run(command, input=stdin, env=env, cwd=root, capture_output=True, check=True).stdout
 
 

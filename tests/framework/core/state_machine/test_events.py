@@ -10,8 +10,8 @@ from types import MethodType
 
 import pytest
 
-from rayrdma.replication.state_machine import events
-from rayrdma.replication.state_machine.events import (
+from rayrdma.framework.core.state_machine import events
+from rayrdma.framework.core.state_machine.events import (
     Hook,
     end_lines,
     event_frame,

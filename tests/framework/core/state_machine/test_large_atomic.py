@@ -6,17 +6,17 @@ from pathlib import Path
 
 import pytest
 
+from rayrdma.framework.core.consensus.entries import Audit, MemorySet
+from rayrdma.framework.core.consensus.interface import NO_STATE, Moment
+from rayrdma.framework.core.executor.auditor import Host
+from rayrdma.framework.core.executor.deferred_digest import DeferredDigest
+from rayrdma.framework.core.executor.factory import create_sessions
+from rayrdma.framework.core.serde.calls import pack, unpack
+from rayrdma.framework.core.state_machine import atomic, unit
+from rayrdma.framework.core.state_machine.atomic import COMMANDS_PER_CHECKPOINT, AtomicMachine
 from rayrdma.laboratory.mutants.diff import read_patches
-from rayrdma.replication.consensus.entries import Audit, MemorySet
-from rayrdma.replication.consensus.interface import NO_STATE, Moment
-from rayrdma.replication.executor.auditor import Host
-from rayrdma.replication.executor.deferred_digest import DeferredDigest
-from rayrdma.replication.executor.factory import create_sessions
-from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine import atomic, unit
-from rayrdma.replication.state_machine.atomic import COMMANDS_PER_CHECKPOINT, AtomicMachine
+from tests.framework.core.forks import Ballast, Forks
 from tests.mutation import rejecting_missing_names
-from tests.replication.forks import Ballast, Forks
 from tests.simulation.mutants.mutant import Mutant
 from tests.simulation.test_execution_rules import install
 

@@ -3,9 +3,9 @@
 import pytest
 
 from rayrdma import UsageError
-from rayrdma.replication.serde.calls import unpack
-from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.dry_run import pack_refusal
+from rayrdma.framework.core.serde.calls import unpack
+from rayrdma.framework.core.serde.values import load
+from rayrdma.framework.core.state_machine.dry_run import pack_refusal
 
 
 def test_a_long_usage_error_keeps_its_class_and_its_remedy():

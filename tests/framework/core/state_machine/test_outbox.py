@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from rayrdma.framework.core.state_machine import delivery_attempt, inbox, outbox, outbox_records
 from rayrdma.laboratory.mutants.diff import read_patches
-from rayrdma.replication.state_machine import delivery_attempt, inbox, outbox, outbox_records
 from tests.merged_modules import merged, merged_mutant
 from tests.schedules import schedules
 

@@ -12,13 +12,13 @@ from typing import Any
 import pytest
 from hypothesis import given
 
+from rayrdma.framework.core.consensus.interface import READ_MOMENT, REFUSE
+from rayrdma.framework.core.serde.calls import pack
+from rayrdma.framework.core.serde.values import load
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.interface import READ_MOMENT, REFUSE
-from rayrdma.replication.serde.calls import pack
-from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from tests.replication.state_machine.test_actor_machine import Account, call
-from tests.replication.states import STATES
+from tests.framework.core.state_machine.test_actor_machine import Account, call
+from tests.framework.core.states import STATES
 
 
 @pytest.mark.parametrize(("method", "source"), [("when", "now()"), ("draw", "random()")])

@@ -3,9 +3,9 @@
 import sys
 from types import SimpleNamespace
 
-from rayrdma.actors.replicated.outside.references import DurableRef
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.reference_table import pending_references
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.reference_table import pending_references
+from rayrdma.framework.outside.references import DurableRef
 
 
 def finished_frame(variable):

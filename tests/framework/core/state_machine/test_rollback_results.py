@@ -2,10 +2,10 @@
 
 import pytest
 
-from rayrdma.replication.consensus.interface import Moment
-from rayrdma.replication.serde.calls import pack
-from rayrdma.replication.state_machine.atomic import AtomicMachine
-from rayrdma.replication.state_machine.unit import MAX_HISTORY_BYTES
+from rayrdma.framework.core.consensus.interface import Moment
+from rayrdma.framework.core.serde.calls import pack
+from rayrdma.framework.core.state_machine.atomic import AtomicMachine
+from rayrdma.framework.core.state_machine.unit import MAX_HISTORY_BYTES
 
 
 class Members:

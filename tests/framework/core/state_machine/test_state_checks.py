@@ -9,14 +9,14 @@ from typing import Any, ClassVar
 
 import pytest
 
-from rayrdma.actors.replicated.watch.hook import ProfileHook
+from rayrdma.framework.core.consensus.interface import REFUSE
+from rayrdma.framework.core.executor.auditor import Host
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.watch.hook import ProfileHook
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.interface import REFUSE
-from rayrdma.replication.executor.auditor import Host
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from tests.replication.pool_members import LedActor
-from tests.replication.state_machine.test_actor_machine import Account, call
-from tests.replication.states import TOO_DEEP
+from tests.framework.core.pool_members import LedActor
+from tests.framework.core.state_machine.test_actor_machine import Account, call
+from tests.framework.core.states import TOO_DEEP
 
 
 class Holder:

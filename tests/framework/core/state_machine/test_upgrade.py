@@ -9,15 +9,22 @@ from typing import Any
 
 import pytest
 
+from rayrdma.framework.core.consensus.command_parts import split_command
+from rayrdma.framework.core.consensus.entries import Command, Upgraded
+from rayrdma.framework.core.consensus.interface import (
+    CLASS_VERSION,
+    READ_MOMENT,
+    REFUSE,
+    UPGRADE,
+    CodeUnavailable,
+    Moment,
+)
+from rayrdma.framework.core.serde.calls import pack, unpack
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.context import now
+from rayrdma.framework.core.state_machine.methods import NoLongerReadOnly
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.command_parts import split_command
-from rayrdma.replication.consensus.entries import Command, Upgraded
-from rayrdma.replication.consensus.interface import CLASS_VERSION, READ_MOMENT, REFUSE, UPGRADE, CodeUnavailable, Moment
-from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.actor_machine import ActorMachine
-from rayrdma.replication.state_machine.context import now
-from rayrdma.replication.state_machine.methods import NoLongerReadOnly
-from tests.replication.consensus.test_sessions import Slots
+from tests.framework.core.consensus.test_sessions import Slots
 
 AT = Moment(5_000_000_000, 1)
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.clusters import capacity
 from rayrdma.laboratory.simulator.batch.shard import Setting
+from rayrdma.system import capacity
 from tests.cli.command import Command
 from tests.cli.conftest import rayrdma
 from tests.laboratory.studies.scale.batch import Listening

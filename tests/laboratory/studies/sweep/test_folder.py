@@ -13,8 +13,8 @@ import pytest
 from rayrdma import EnvironmentProblem, Sweep, UsageError
 from rayrdma.laboratory.studies.sweep import page
 from rayrdma.laboratory.studies.sweep.table import locked_folder
-from tests.actors.leftovers import wait_for
 from tests.cli.command import run_alone, started
+from tests.leftovers import wait_for
 
 pytestmark = pytest.mark.usefixtures("undrawn")
 

@@ -156,7 +156,7 @@ def test_a_live_point_is_invalid_only_if_its_set_up_refuses_it(is_in_set_up, ver
     def start(*arguments):
         return nullcontext(SimpleNamespace(rounds=refuse))
 
-    monkeypatch.setattr("rayrdma.actors.laboratory.coordinator.Coordinator.start", refuse if is_in_set_up else start)
+    monkeypatch.setattr("rayrdma.actors.coordinator.Coordinator.start", refuse if is_in_set_up else start)
     grid = Sweep(["paxos"], processes=[3], engine="ray")._grid
     assert measure_live(grid.job(*grid.points())).row.verdict == verdict
 

@@ -125,7 +125,7 @@ def test_an_edit_during_a_sweep_is_noticed_at_the_next_start():
 
 def test_the_files_of_live_points_are_found_in_the_simulator(monkeypatch):
     monkeypatch.setattr("sys.path", sys.path[:])
-    monkeypatch.setattr("rayrdma.actors.ray_support.cluster.ray_session", lambda address: nullcontext())
+    monkeypatch.setattr("rayrdma.system.ray_support.cluster.ray_session", lambda address: nullcontext())
     monkeypatch.setattr(api, "_measure_live", lambda job: Measured(job.row("decided", "")))
     write(READS)
     Path("rule.txt").write_text("True")

@@ -13,7 +13,7 @@ import pytest
 
 import rayrdma
 from rayrdma import Links, Sweep, UsageError
-from rayrdma.actors.laboratory import by_value
+from rayrdma.actors import by_value
 from rayrdma.cli import main
 from rayrdma.laboratory.studies.sweep.measure import _experiment
 from tests.laboratory.studies.sweep import measured

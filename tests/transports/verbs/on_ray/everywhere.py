@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from rayrdma.actors.replicated.hosting import creation
+from rayrdma.framework.hosting import creation
 
 
 @pytest.fixture(autouse=True)

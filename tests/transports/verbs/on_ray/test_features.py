@@ -7,8 +7,8 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.ray_support.nodes import actors_of
-from tests.actors.leftovers import wait_for
+from rayrdma.system.ray_support.nodes import actors_of
+from tests.leftovers import wait_for
 from tests.transports.verbs.on_ray.test_nodes import SECONDS, box_class
 
 pytestmark = pytest.mark.verbs

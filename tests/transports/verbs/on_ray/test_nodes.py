@@ -17,7 +17,7 @@ from ray.cluster_utils import Cluster
 import rayrdma
 from rayrdma.laboratory.bench.verbs import compare_transports
 from rayrdma.transports.verbs.here import VARIABLE
-from tests.actors.leftovers import wait_for
+from tests.leftovers import wait_for
 
 pytestmark = pytest.mark.verbs
 

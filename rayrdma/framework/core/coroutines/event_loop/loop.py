@@ -1,4 +1,4 @@
-"""The event loop on which a replicated actor's coroutines run (rule W1 in `rayrdma.replication.coroutines.machine`).
+"""The event loop on which a replicated actor's coroutines run (rule W1 in `rayrdma.framework.core.coroutines.machine`).
 
 The loop has no thread, no I/O and no clock of its own. A command runs it until it is idle, so every replica executes
 the same steps in the same order.
@@ -18,11 +18,11 @@ from heapq import heapify, heappop, heappush
 from typing import Any, Protocol
 from weakref import WeakSet
 
+from rayrdma.framework.core.coroutines.event_loop.compiled_calls import call_visibly, made_visible
+from rayrdma.framework.core.coroutines.event_loop.origins import origin_of
+from rayrdma.framework.core.coroutines.event_loop.refusals import RefusingLoop, refuse_waiting
+from rayrdma.framework.core.coroutines.event_loop.tasks import Task, close_coroutine, discard_coroutine, state_of
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.coroutines.event_loop.compiled_calls import call_visibly, made_visible
-from rayrdma.replication.coroutines.event_loop.origins import origin_of
-from rayrdma.replication.coroutines.event_loop.refusals import RefusingLoop, refuse_waiting
-from rayrdma.replication.coroutines.event_loop.tasks import Task, close_coroutine, discard_coroutine, state_of
 
 MAX_PASSES = 256
 """How often one command goes through the ready callbacks. A task that keeps yielding continues in the next command."""

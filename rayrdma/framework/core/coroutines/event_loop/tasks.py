@@ -11,8 +11,8 @@ from operator import attrgetter
 from typing import Any, Protocol
 from weakref import WeakSet
 
+from rayrdma.framework.core.coroutines.event_loop.failed_frames import drop_tracebacks
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.coroutines.event_loop.failed_frames import drop_tracebacks
 
 MAX_CLOSE_ATTEMPTS = 8
 """How often a coroutine is closed. Each ``await`` in its ``finally`` blocks takes another attempt."""

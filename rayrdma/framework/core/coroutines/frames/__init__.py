@@ -13,4 +13,4 @@ Rules:
 """
 
 # In releases, this package's name was that of the module with this function.
-from rayrdma.replication.coroutines.frames.contents import frame_content as frame_content
+from rayrdma.framework.core.coroutines.frames.contents import frame_content as frame_content

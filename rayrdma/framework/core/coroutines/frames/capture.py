@@ -6,11 +6,10 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Any
 
-from rayrdma.model.regions import Piece
-from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.coroutines.event_loop.tasks import Task, state_of
-from rayrdma.replication.coroutines.frames import layout, loading
-from rayrdma.replication.coroutines.frames.pickler import (
+from rayrdma.framework.core.coroutines.event_loop.loop import ReplicatedLoop
+from rayrdma.framework.core.coroutines.event_loop.tasks import Task, state_of
+from rayrdma.framework.core.coroutines.frames import layout, loading
+from rayrdma.framework.core.coroutines.frames.pickler import (
     DeferredVariables,
     EndOfState,
     FramePickler,
@@ -18,12 +17,13 @@ from rayrdma.replication.coroutines.frames.pickler import (
     callbacks_of,
     live_frame,
 )
-from rayrdma.replication.coroutines.frames.set_order import variable_names
-from rayrdma.replication.serde.awaitables import WithTasks, attributes_of
-from rayrdma.replication.serde.digest import MARSHAL_TYPES
-from rayrdma.replication.serde.refusals import CannotKeep
-from rayrdma.replication.serde.state import state_pieces, trial_pickler
-from rayrdma.replication.serde.values import find_lost_part
+from rayrdma.framework.core.coroutines.frames.set_order import variable_names
+from rayrdma.framework.core.serde.awaitables import WithTasks, attributes_of
+from rayrdma.framework.core.serde.digest import MARSHAL_TYPES
+from rayrdma.framework.core.serde.refusals import CannotKeep
+from rayrdma.framework.core.serde.state import state_pieces, trial_pickler
+from rayrdma.framework.core.serde.values import find_lost_part
+from rayrdma.model.regions import Piece
 
 DEFAULT_ADVICE = "do not keep it across an await, and use connections only in a @rayrdma.step"
 TASK_ATTRIBUTES = (

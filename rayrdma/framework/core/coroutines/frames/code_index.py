@@ -11,9 +11,9 @@ from importlib.util import MAGIC_NUMBER
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
+from rayrdma.framework.core.coroutines.frames.patch_releases import missing_names
+from rayrdma.framework.core.serde.digest import digest
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.coroutines.frames.patch_releases import missing_names
-from rayrdma.replication.serde.digest import digest
 
 Definition = tuple[CodeType, dict[str, Any]]
 """Some code, and the globals with which it runs."""

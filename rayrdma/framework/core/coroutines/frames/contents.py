@@ -10,7 +10,7 @@ from itertools import pairwise
 from types import CodeType, FrameType, FunctionType
 from typing import Any
 
-from rayrdma.replication.coroutines.frames.liveness import FRAME_ATTRIBUTES, is_live
+from rayrdma.framework.core.coroutines.frames.liveness import FRAME_ATTRIBUTES, is_live
 
 
 def may_hold_its_locals(frame: FrameType) -> bool:

@@ -12,15 +12,15 @@ from importlib.util import MAGIC_NUMBER
 from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any
 
-from rayrdma.replication.coroutines.frames.code_index import (
+from rayrdma.framework.core.coroutines.frames.code_index import (
     code_hash,
     code_in_module,
     definitions_in,
     find_definition,
     load_definition,
 )
-from rayrdma.replication.serde.definitions import is_by_value, is_importable
-from rayrdma.replication.serde.pickling import Reduced
+from rayrdma.framework.core.serde.definitions import is_by_value, is_importable
+from rayrdma.framework.core.serde.pickling import Reduced
 
 
 class Definitions:

@@ -16,8 +16,8 @@ from collections.abc import Sequence
 from ctypes import c_bool, c_int, c_ssize_t, py_object, pythonapi
 from typing import Any
 
-from rayrdma.replication.coroutines.frames.layout import WORD_BYTES, Bits
-from rayrdma.replication.serde.refusals import CannotKeep
+from rayrdma.framework.core.coroutines.frames.layout import WORD_BYTES, Bits
+from rayrdma.framework.core.serde.refusals import CannotKeep
 
 NULL = Bits(0)
 _C_TYPES: dict[str, Any] = {"o": c_ssize_t, "n": c_ssize_t, "i": c_int, "b": c_bool}

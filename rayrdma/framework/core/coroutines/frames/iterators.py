@@ -11,9 +11,9 @@ from collections.abc import Callable, Collection, Iterator
 from operator import indexOf
 from typing import Any
 
-from rayrdma.replication.coroutines.frames.fields import NULL, read_fields
-from rayrdma.replication.coroutines.frames.itertools_copies import ITERTOOLS_REDUCERS, skip
-from rayrdma.replication.serde.refusals import CannotKeep
+from rayrdma.framework.core.coroutines.frames.fields import NULL, read_fields
+from rayrdma.framework.core.coroutines.frames.itertools_copies import ITERTOOLS_REDUCERS, skip
+from rayrdma.framework.core.serde.refusals import CannotKeep
 
 _DICT_ITERATORS: dict[type, tuple[Any, str]] = {
     type(start(getattr({}, view)())): (start, view)

@@ -15,7 +15,7 @@ from functools import partial
 from operator import indexOf, length_hint
 from typing import Any
 
-from rayrdma.replication.coroutines.frames.fields import NULL, read_fields, write_fields
+from rayrdma.framework.core.coroutines.frames.fields import NULL, read_fields, write_fields
 
 _LAYOUTS: dict[str, tuple[str, tuple[Any, ...]]] = {
     "accumulate": ("oooo", ((),)),

@@ -13,7 +13,7 @@ from functools import cache
 from types import AsyncGeneratorType, CodeType, CoroutineType, FunctionType, GeneratorType
 from typing import Any, NamedTuple
 
-from rayrdma.replication.serde.refusals import warn_safely
+from rayrdma.framework.core.serde.refusals import warn_safely
 
 
 class Offsets(NamedTuple):

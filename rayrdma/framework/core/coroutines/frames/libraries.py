@@ -8,9 +8,9 @@ from functools import lru_cache
 from types import SimpleNamespace
 from typing import Any
 
-from rayrdma.replication.coroutines.frames.loading import set_attributes
-from rayrdma.replication.serde.pickling import Reduced
-from rayrdma.replication.serde.refusals import CannotKeep
+from rayrdma.framework.core.coroutines.frames.loading import set_attributes
+from rayrdma.framework.core.serde.pickling import Reduced
+from rayrdma.framework.core.serde.refusals import CannotKeep
 
 
 @lru_cache(maxsize=1024)

@@ -13,12 +13,12 @@ from functools import partial
 from types import AsyncGeneratorType, CellType, FunctionType, MethodType
 from typing import Any, NamedTuple
 
+from rayrdma.framework.core.coroutines.event_loop.loop import ReplicatedLoop
+from rayrdma.framework.core.coroutines.event_loop.tasks import Task, state_of
+from rayrdma.framework.core.coroutines.frames import layout
+from rayrdma.framework.core.coroutines.frames.code_index import Definition
+from rayrdma.framework.core.serde.awaitables import loading_loop
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.coroutines.event_loop.tasks import Task, state_of
-from rayrdma.replication.coroutines.frames import layout
-from rayrdma.replication.coroutines.frames.code_index import Definition
-from rayrdma.replication.serde.awaitables import loading_loop
 
 
 class Wakeup(NamedTuple):

@@ -22,26 +22,26 @@ from types import (
 from typing import Any
 from weakref import getweakrefcount
 
-from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.coroutines.event_loop.tasks import Task
-from rayrdma.replication.coroutines.frames import layout, loading
-from rayrdma.replication.coroutines.frames.definitions import Definitions, is_library, module_of
-from rayrdma.replication.coroutines.frames.iterators import ITERATOR_REDUCERS
-from rayrdma.replication.coroutines.frames.libraries import library_reducer
-from rayrdma.replication.coroutines.frames.liveness import is_live
-from rayrdma.replication.coroutines.frames.set_order import refuse_paired_sets
-from rayrdma.replication.serde.awaitables import PRIMITIVE_TYPES, attributes_of, user_variables
-from rayrdma.replication.serde.context_variables import reduce_held_variable
-from rayrdma.replication.serde.definitions import is_importable
-from rayrdma.replication.serde.finalizers import DISARMED_CLASSES, has_users_finalizer
-from rayrdma.replication.serde.local_values import is_local_value
-from rayrdma.replication.serde.pickling import CloudPickler, Reduced
-from rayrdma.replication.serde.plain_data import is_of_library
-from rayrdma.replication.serde.references import Reference
-from rayrdma.replication.serde.refusals import CannotKeep, is_tolerated
-from rayrdma.replication.serde.script_classes import was_pickled
-from rayrdma.replication.serde.state import has_own_finalizer
-from rayrdma.replication.serde.values import dump_state
+from rayrdma.framework.core.coroutines.event_loop.loop import ReplicatedLoop
+from rayrdma.framework.core.coroutines.event_loop.tasks import Task
+from rayrdma.framework.core.coroutines.frames import layout, loading
+from rayrdma.framework.core.coroutines.frames.definitions import Definitions, is_library, module_of
+from rayrdma.framework.core.coroutines.frames.iterators import ITERATOR_REDUCERS
+from rayrdma.framework.core.coroutines.frames.libraries import library_reducer
+from rayrdma.framework.core.coroutines.frames.liveness import is_live
+from rayrdma.framework.core.coroutines.frames.set_order import refuse_paired_sets
+from rayrdma.framework.core.serde.awaitables import PRIMITIVE_TYPES, attributes_of, user_variables
+from rayrdma.framework.core.serde.context_variables import reduce_held_variable
+from rayrdma.framework.core.serde.definitions import is_importable
+from rayrdma.framework.core.serde.finalizers import DISARMED_CLASSES, has_users_finalizer
+from rayrdma.framework.core.serde.local_values import is_local_value
+from rayrdma.framework.core.serde.pickling import CloudPickler, Reduced
+from rayrdma.framework.core.serde.plain_data import is_of_library
+from rayrdma.framework.core.serde.references import Reference
+from rayrdma.framework.core.serde.refusals import CannotKeep, is_tolerated
+from rayrdma.framework.core.serde.script_classes import was_pickled
+from rayrdma.framework.core.serde.state import has_own_finalizer
+from rayrdma.framework.core.serde.values import dump_state
 
 _FUNCTION_ATTRIBUTES = "__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__", "__dict__"
 _CONTAINERS = list, tuple, set, frozenset, dict, deque, SimpleNamespace

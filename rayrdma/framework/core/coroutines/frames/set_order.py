@@ -10,8 +10,8 @@ from itertools import takewhile
 from types import CellType, CodeType
 from typing import Any
 
-from rayrdma.replication.coroutines.frames.layout import Frame
-from rayrdma.replication.serde.refusals import CannotKeep
+from rayrdma.framework.core.coroutines.frames.layout import Frame
+from rayrdma.framework.core.serde.refusals import CannotKeep
 
 PAIRING_FUNCTIONS = "zip", "enumerate"
 UNORDERED_FUNCTIONS = "sorted", "len", "min", "max", "sum"

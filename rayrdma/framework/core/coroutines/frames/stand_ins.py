@@ -16,10 +16,10 @@ from typing import Any, NamedTuple
 
 from cloudpickle.cloudpickle import subimport
 
+from rayrdma.framework.core.coroutines.event_loop.tasks import close_coroutine
+from rayrdma.framework.core.coroutines.frames import code_index, layout, loading
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.blobs.pickles import Unpickler
-from rayrdma.replication.coroutines.event_loop.tasks import close_coroutine
-from rayrdma.replication.coroutines.frames import code_index, layout, loading
+from rayrdma.transports.blobs.pickles import Unpickler
 
 LOCK_TYPES = asyncio.Lock, asyncio.Condition, asyncio.Semaphore
 

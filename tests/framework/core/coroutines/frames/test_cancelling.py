@@ -5,9 +5,9 @@ from contextlib import closing
 
 import pytest
 
-from rayrdma.replication.consensus.formats import FORMAT_WITH_STEPS
-from tests.replication.coroutines import driver
-from tests.replication.coroutines.driver import Driven
+from rayrdma.framework.earlier.formats import FORMAT_WITH_STEPS
+from tests.framework.core.coroutines import driver
+from tests.framework.core.coroutines.driver import Driven
 
 
 class Collector:

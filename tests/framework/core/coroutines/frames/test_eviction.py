@@ -9,13 +9,13 @@ import pytest
 from msgspec import msgpack
 
 import rayrdma
+from rayrdma.framework.core.consensus.interface import TICK
+from rayrdma.framework.core.coroutines.endless import is_endless
+from rayrdma.framework.core.coroutines.image import read_image
+from rayrdma.framework.core.coroutines.protocol import Tick
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.interface import TICK
-from rayrdma.replication.coroutines.endless import is_endless
-from rayrdma.replication.coroutines.image import read_image
-from rayrdma.replication.coroutines.protocol import Tick
-from tests.replication.coroutines.driver import Driven
-from tests.replication.coroutines.test_machine import upgrade
+from tests.framework.core.coroutines.driver import Driven
+from tests.framework.core.coroutines.test_machine import upgrade
 
 pytestmark = pytest.mark.versions
 

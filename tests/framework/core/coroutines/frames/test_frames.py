@@ -14,16 +14,16 @@ from types import SimpleNamespace
 import pytest
 
 import rayrdma
-from rayrdma.replication.coroutines import tail
-from rayrdma.replication.coroutines.frames import code_index, definitions, layout, pickler
-from rayrdma.replication.coroutines.machine import CoroutineMachine
-from rayrdma.replication.serde.calls import pack
-from rayrdma.replication.serde.values import load_snapshot
-from rayrdma.replication.state_machine.context import in_replicated_method
-from tests.replication.coroutines import patterns
-from tests.replication.coroutines.driver import Driven
-from tests.replication.coroutines.frames.patterns import Desk
-from tests.replication.coroutines.test_snapshots import outcome
+from rayrdma.framework.core.coroutines import tail
+from rayrdma.framework.core.coroutines.frames import code_index, definitions, layout, pickler
+from rayrdma.framework.core.coroutines.machine import CoroutineMachine
+from rayrdma.framework.core.serde.calls import pack
+from rayrdma.framework.core.serde.values import load_snapshot
+from rayrdma.framework.core.state_machine.context import in_replicated_method
+from tests.framework.core.coroutines import patterns
+from tests.framework.core.coroutines.driver import Driven
+from tests.framework.core.coroutines.frames.patterns import Desk
+from tests.framework.core.coroutines.test_snapshots import outcome
 
 pytestmark = pytest.mark.versions
 

@@ -14,14 +14,14 @@ from types import MappingProxyType, ModuleType
 import pytest
 
 import rayrdma
-from rayrdma.replication.coroutines.event_loop.loop import ReplicatedLoop
-from rayrdma.replication.coroutines.frames.stand_ins import StandIns
-from rayrdma.replication.serde import context_variables
-from rayrdma.replication.serde.awaitables import loading_into
-from tests.replication.coroutines.driver import Driven
-from tests.replication.coroutines.frames import held_values
-from tests.replication.coroutines.frames.held_values import Holder, pause
-from tests.replication.coroutines.frames.test_frames import frames_only, restore_from_frames  # noqa: F401
+from rayrdma.framework.core.coroutines.event_loop.loop import ReplicatedLoop
+from rayrdma.framework.core.coroutines.frames.stand_ins import StandIns
+from rayrdma.framework.core.serde import context_variables
+from rayrdma.framework.core.serde.awaitables import loading_into
+from tests.framework.core.coroutines.driver import Driven
+from tests.framework.core.coroutines.frames import held_values
+from tests.framework.core.coroutines.frames.held_values import Holder, pause
+from tests.framework.core.coroutines.frames.test_frames import frames_only, restore_from_frames  # noqa: F401
 
 pytestmark = [pytest.mark.versions, pytest.mark.usefixtures("frames_only")]
 UNCOPYABLE_GLOBAL = hashlib.sha256()

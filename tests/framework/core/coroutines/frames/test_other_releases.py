@@ -13,10 +13,10 @@ from importlib.util import MAGIC_NUMBER
 import pytest
 
 import rayrdma
-from rayrdma.replication.coroutines.dropping import DroppingMachine
-from rayrdma.replication.coroutines.frames import code_index, patch_releases
-from rayrdma.replication.coroutines.restoring import FramesRefused, RestoringMachine
-from tests.replication.coroutines.frames import waits
+from rayrdma.framework.core.coroutines.dropping import DroppingMachine
+from rayrdma.framework.core.coroutines.frames import code_index, patch_releases
+from rayrdma.framework.core.coroutines.restoring import FramesRefused, RestoringMachine
+from tests.framework.core.coroutines.frames import waits
 from tests.versions import ROOT
 
 

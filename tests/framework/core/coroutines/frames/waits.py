@@ -1,6 +1,6 @@
 """Workflows that wait in each of asyncio's ways, and a program that carries their frames to another interpreter.
 
-Run ``python -m tests.replication.coroutines.frames.waits`` with one of these:
+Run ``python -m tests.framework.core.coroutines.frames.waits`` with one of these:
 
     store FILE     store each workflow, and how it ends without a restore
     continue FILE  check that each ends in the same way here
@@ -17,14 +17,14 @@ import sys
 from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager, suppress
 from pathlib import Path
 
-from rayrdma.actors.replicated.code.cross_version import forbid_pickled_code
-from rayrdma.replication.consensus.interface import NO_STATE
-from rayrdma.replication.coroutines.dropping import DroppingMachine
-from rayrdma.replication.coroutines.machine import CoroutineMachine
-from rayrdma.replication.coroutines.restoring import FramesRefused, RestoringMachine
-from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.early_pickles import EARLY_PICKLES, imitate
-from tests.replication.coroutines.driver import Driven
+from rayrdma.framework.code.cross_version import forbid_pickled_code
+from rayrdma.framework.core.consensus.interface import NO_STATE
+from rayrdma.framework.core.coroutines.dropping import DroppingMachine
+from rayrdma.framework.core.coroutines.machine import CoroutineMachine
+from rayrdma.framework.core.coroutines.restoring import FramesRefused, RestoringMachine
+from rayrdma.framework.core.serde.digest import digest
+from rayrdma.framework.earlier.early_pickles import EARLY_PICKLES, imitate
+from tests.framework.core.coroutines.driver import Driven
 
 ENDINGS = "success", "timeout", "cancellation"
 Stage = enum.StrEnum("Stage", "NEW PAID")
@@ -256,6 +256,6 @@ def main(action, file):
 
 
 if __name__ == "__main__":
-    from tests.replication.coroutines.frames import waits  # a class of __main__ would be pickled by value
+    from tests.framework.core.coroutines.frames import waits  # a class of __main__ would be pickled by value
 
     waits.main(*sys.argv[1:])

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from rayrdma.clusters.needs import Needs
 from rayrdma.model.errors import UsageError
+from rayrdma.system.needs import Needs
 
 
 def node(number: int, alive: bool = True, rdma: float = 0, **labels: str) -> dict[str, Any]:

@@ -1,0 +1,1 @@
+"""All that only reads the data of earlier releases."""
