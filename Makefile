@@ -104,7 +104,7 @@ bench: $(STAMP) ## measure decisions, transports and the simulator on this machi
 
 compare: $(STAMP) $(if $(PAGE),compare-servers) ## benchmark replicated actors against plain actors, PySyncObj and DBOS (added to .venv), Redis, etcd and Temporal; PAGE=1 rewrites the docs' page
 	@$(BIN)/python -m pip install --quiet $(ISOLATION) -e '.[compare]'
-	$(if $(PAGE),$(BIN)/python -m benchmarks.page,$(BIN)/rayrdma compare)
+	$(BIN)/python -m benchmarks.$(if $(PAGE),page,systems)
 
 compare-lab: $(STAMP) ## benchmark the simulator against SimPy, and live runs against plain actors and asyncio; PAGE=1 writes the docs' tables
 	$(BIN)/python -m benchmarks.laboratory $(if $(PAGE),--page)

@@ -18,7 +18,7 @@ import ray
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 import rayrdma
-from rayrdma.laboratory.bench.calls import DURABLE_DIRECTORY
+from benchmarks.systems.calls import DURABLE_DIRECTORY
 from rayrdma.system.capacity import bytes_available
 from rayrdma.system.ray_support.cluster import ray_session
 from tests.machines.hosts import NOTICING, act, machines, run, tell

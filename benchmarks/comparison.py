@@ -37,11 +37,11 @@ import tempfile
 from pathlib import Path
 
 from benchmarks.harness import stock_ray
+from benchmarks.systems.call_actors import actor_contenders
+from benchmarks.systems.calls import BURST_S, DURABLE_DIRECTORY, burst, measure_alternately
+from benchmarks.systems.sqlite import sqlite
+from benchmarks.systems.steps import steps
 from benchmarks.tables import label, spread, table
-from rayrdma.actors.bench.call_benchmark import actor_contenders
-from rayrdma.laboratory.bench.calls import BURST_S, DURABLE_DIRECTORY, burst, measure_alternately
-from rayrdma.laboratory.bench.sqlite import sqlite
-from rayrdma.laboratory.bench.steps import steps
 
 ACTORS = (
     "a plain Ray actor",
@@ -52,7 +52,7 @@ ACTORS = (
     "a pooled actor, directly",
     "a replicated actor on disk, directly",
 )
-"""The ways to call an actor that the page shows. ``rayrdma compare`` measures more."""
+"""The ways to call an actor that the page shows. ``python -m benchmarks.systems`` measures more."""
 MANY_CALLERS = 100
 STEP_ROUNDS = 3
 CALLS_HEADER = "", "Write, µs", "p99, µs", "Median ÷ plain actor's", "Read, µs", "Writes per second, 100 callers"
@@ -60,8 +60,8 @@ STEPS_HEADER = "", "Step, ms", "Median ÷ plain actor's", "Steps per second, 100
 
 
 def calls_table(directory):
-    from rayrdma.laboratory.bench.raft import raft  # these two need the packages that only make compare installs
-    from rayrdma.laboratory.bench.servers import servers
+    from benchmarks.systems.raft import raft  # these two need the packages that only make compare installs
+    from benchmarks.systems.servers import servers
 
     with (
         asyncio.Runner() as runner,

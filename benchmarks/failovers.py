@@ -29,8 +29,8 @@ from benchmarks import tables
 from benchmarks.harness import busy_tasks, running_replicas, stock_ray
 from benchmarks.state_classes import Jobs
 from benchmarks.states import fill
-from rayrdma.actors.bench.call_benchmark import Contender, PlainCounter
-from rayrdma.laboratory.bench.calls import DURABLE_DIRECTORY, measure_kill
+from benchmarks.systems.call_actors import Contender, PlainCounter
+from benchmarks.systems.calls import DURABLE_DIRECTORY, measure_kill
 from tests.leftovers import wait_for
 
 KILLS = 3
@@ -99,8 +99,8 @@ def measure(row, directory):
 
 def other_systems(directory):
     """Yield a row for a plain actor, and for each other system that is installed."""
-    from rayrdma.laboratory.bench.raft import raft  # these two need the packages that only make compare installs
-    from rayrdma.laboratory.bench.servers import servers
+    from benchmarks.systems.raft import raft  # these two need the packages that only make compare installs
+    from benchmarks.systems.servers import servers
 
     actor = ray.remote(max_restarts=-1, max_task_retries=-1)(PlainCounter).remote()
     pid = ray.get(actor.pid.remote())

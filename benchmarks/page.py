@@ -23,7 +23,7 @@ from platform import python_version
 
 from benchmarks import summary, tables
 from benchmarks.harness import CORES
-from rayrdma.laboratory.bench.calls import GUARANTEES
+from benchmarks.systems.calls import GUARANTEES
 from tests.machines.hosts import missing
 from tests.ray_home import use_ray_home
 

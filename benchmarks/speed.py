@@ -20,7 +20,7 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 import rayrdma
 from benchmarks.harness import running_replicas, stock_nodes
 from benchmarks.tables import label, spread, table
-from rayrdma.actors.bench.call_benchmark import TimedCounter
+from rayrdma.actors.bench.counter import TimedCounter
 from rayrdma.laboratory.bench.figures import Figure, figure
 from tests.machines.hosts import run, tell
 

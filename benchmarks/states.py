@@ -38,7 +38,7 @@ import rayrdma
 from benchmarks import tables
 from benchmarks.harness import CORES, cpu_seconds, running_replicas, seconds_of, stock_ray, take_for, time_call
 from benchmarks.state_classes import PAGE_RECORDS, AsyncJobs, JobModels, Jobs
-from rayrdma.laboratory.bench.calls import DURABLE_DIRECTORY
+from benchmarks.systems.calls import DURABLE_DIRECTORY
 
 MB = 10**6
 LONG_S, SHORT_S, ARRAY_S, PLAIN_S = 20.0, 8.0, 4.0, 2.0

@@ -14,7 +14,7 @@ import ray
 import rayrdma
 from benchmarks import tables
 from benchmarks.harness import seconds_of
-from rayrdma.laboratory.bench.calls import DURABLE_DIRECTORY
+from benchmarks.systems.calls import DURABLE_DIRECTORY
 from rayrdma.system.ray_support.cluster import ray_session
 from tests.kills.object_kills import settled
 from tests.leftovers import wait_for

@@ -12,8 +12,8 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from rayrdma.laboratory.bench.ports import free_port
 from tests.leftovers import wait_for
+from tests.ports import free_port
 
 RAY = str(Path(sys.executable).parent / "ray")
 START_TIMEOUT_S = 240

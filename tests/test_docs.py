@@ -16,11 +16,11 @@ import rayrdma
 from rayrdma import Experiment, Protocol, RunConfig
 from rayrdma.cli import COMMANDS as OFFERED
 from rayrdma.cli import main
-from rayrdma.laboratory.bench.ports import free_port
 from rayrdma.laboratory.faults.plan import Crash
 from rayrdma.laboratory.studies.claims.measure import measure_table
 from rayrdma.protocols import PROTOCOLS
 from tests.cli.command import environment
+from tests.ports import free_port
 from tests.ray_home import ray_home
 from tests.readme import readme_sweep
 

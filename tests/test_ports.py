@@ -1,6 +1,6 @@
 from pathlib import Path
 
-from rayrdma.laboratory.bench.ports import FIRST_PORT, free_port
+from tests.ports import FIRST_PORT, free_port
 
 
 def test_free_ports_are_distinct_and_not_ephemeral():

@@ -74,7 +74,7 @@ COMMANDS = {
     "kills": ["-m tests.kills.main"],
     "soak": ["-m pytest", "--times 100"],
     "bench": ["bin/rayrdma bench"],
-    "compare": [f"-m pip install --quiet {ISOLATION} -e '.[compare]'", "bin/rayrdma compare"],
+    "compare": [f"-m pip install --quiet {ISOLATION} -e '.[compare]'", "-m benchmarks.systems"],
     "compare-lab": ["-m benchmarks.laboratory \n"],
     "docs": ["-m sphinx -q -W --keep-going -b html docs docs/_build"],
     "lock": ["--generate-hashes"],

@@ -15,7 +15,7 @@ from typing import Any
 
 import ray
 
-from rayrdma.actors.bench.call_benchmark import TimedCounter
+from rayrdma.actors.bench.counter import TimedCounter
 from rayrdma.framework.api.decorator import Handle, replicated
 from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
 from rayrdma.transports.message_stream import MessageStream

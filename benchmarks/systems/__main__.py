@@ -1,38 +1,41 @@
-"""Compare a replicated actor with a plain actor, PySyncObj, SQLite, Redis and etcd, using one counter on one host.
+"""Compares replicated actors with other systems, on one host: python -m benchmarks.systems [--json]
 
-The steps of a workflow are compared with DBOS and Temporal.
+A counter is compared with a plain actor, PySyncObj, SQLite, Redis and etcd, and the steps of a workflow with DBOS and
+Temporal. ``make compare`` installs the Python packages among them, and runs this script.
 """
 
 from __future__ import annotations
 
+import argparse
 import asyncio
+import os
 import shutil
 import tempfile
 from collections.abc import Callable
 from importlib.metadata import version
 from pathlib import Path
 
+from msgspec.structs import replace
 from rich.console import Console
 
-from rayrdma.actors.bench.call_benchmark import (
+from benchmarks.systems.arrays import arrays
+from benchmarks.systems.call_actors import (
     REPLICA_COUNT,
     actor_contenders,
     joined_contender,
     time_idle,
     time_starts,
 )
+from benchmarks.systems.calls import DURABLE_DIRECTORY, GUARANTEES, measure_kill, time_calls
+from benchmarks.systems.servers import SERVERS, servers
+from benchmarks.systems.sqlite import sqlite
+from benchmarks.systems.steps import awaited_calls, missing_peers, peer_versions, steps
+from benchmarks.systems.waits import waits
+from rayrdma.cli.output import print_command_result, progress_reporter
 from rayrdma.installed import versions
+from rayrdma.laboratory.bench.figures import Bench, Figure, against, figure
+from rayrdma.laboratory.bench.terminal import show_figures, show_versions
 from rayrdma.system.ray_support.cluster import ray_session
-
-from .arrays import arrays
-from .calls import DURABLE_DIRECTORY, GUARANTEES, measure_kill, time_calls
-from .figures import Bench, Figure, against, figure
-from .raft import raft
-from .servers import SERVERS, servers
-from .sqlite import sqlite
-from .steps import awaited_calls, missing_peers, peer_versions, steps
-from .terminal import show_tables
-from .waits import waits
 
 IDLE_ROW_NAMES = f"of a processor, idle: {REPLICA_COUNT} plain Ray actors", "of a processor, idle: a replicated actor"
 PARTS = 7
@@ -46,6 +49,8 @@ def compare(progress: Callable[[str, int, int], None]) -> Bench:
     Raises:
         EnvironmentProblem: shared memory or Ray is unavailable, or a replica died.
     """
+    from benchmarks.systems.raft import raft  # it needs a package that only make compare installs
+
     progress("calls", 0, PARTS)
     with (
         tempfile.TemporaryDirectory(dir=DURABLE_DIRECTORY) as folder,
@@ -99,3 +104,28 @@ def show(console: Console, bench: Bench) -> None:
     missing = [program for program in SERVERS if shutil.which(program) is None] + missing_peers()
     if missing:
         console.print(f"skipped because they are not installed: {', '.join(missing)}", soft_wrap=True)
+
+
+def show_tables(console: Console, bench: Bench) -> None:
+    """Print measurements named "<group>: <row>" as one table per group, followed by the software versions."""
+    tables: dict[str, list[Figure]] = {}
+    for each in bench.figures:
+        what, _, name = each.name.partition(": ")
+        tables.setdefault(what, []).append(replace(each, name=name))
+    for what, figures in tables.items():
+        show_figures(console, what, figures)
+    show_versions(console, bench)
+
+
+def main(arguments: list[str] | None = None) -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--json", action="store_true", help="print the results as one line of JSON")
+    as_json = parser.parse_args(arguments).json
+    os.environ.pop("RAY_ADDRESS", None)  # actors are killed by PID, and here a cluster's PIDs may name other processes
+    with progress_reporter(lines=True) as report:
+        measured = compare(report)
+    print_command_result(measured, as_json, show)
+
+
+if __name__ == "__main__":
+    main()

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from rayrdma.actors.bench.array_benchmark import time_arrays
-
-from .figures import Figure, against, figure
+from benchmarks.systems.array_actors import time_arrays
+from rayrdma.laboratory.bench.figures import Figure, against, figure
 
 SIZES_MB = 1, 10, 100
 ROUNDS = 6

@@ -13,7 +13,8 @@ from typing import Any, NamedTuple
 
 import ray
 
-from rayrdma.framework.api.decorator import Handle, read, replicated
+from rayrdma.actors.bench.counter import TimedCounter
+from rayrdma.framework.api.decorator import Handle, replicated
 from rayrdma.framework.caller.refs.actor_ref import find_running_actor
 
 POOL = "benchmark"
@@ -45,23 +46,6 @@ class Contender(NamedTuple):
     get: Callable[[], Any]
     kill: Callable[[], object] = lambda: None
     add_many: Callable[[], Any] | None = None
-
-
-class TimedCounter:
-    """The counter that both the plain and the replicated actors of the benchmarks run."""
-
-    def __init__(self) -> None:
-        self.value = 0
-
-    def add(self, amount: int) -> int:
-        """Add ``amount`` to the counter and return the new value."""
-        self.value += amount
-        return self.value
-
-    @read
-    def get(self) -> int:
-        """Return the counter's value."""
-        return self.value
 
 
 class PlainCounter(TimedCounter):

@@ -15,9 +15,8 @@ from inspect import iscoroutinefunction
 from itertools import chain
 from typing import Any, NamedTuple
 
-from rayrdma.actors.bench.call_benchmark import CONCURRENT_CALLS, Contender
-
-from .figures import Figure, against, figure
+from benchmarks.systems.call_actors import CONCURRENT_CALLS, Contender
+from rayrdma.laboratory.bench.figures import Figure, against, figure
 
 GUARANTEES = {
     "a plain Ray actor": "is one process on any node; Ray restarts it from its initial state",

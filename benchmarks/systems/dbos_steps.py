@@ -8,7 +8,7 @@ from pathlib import Path
 
 from dbos import DBOS
 
-from rayrdma.actors.bench.step_benchmark import Workflow
+from benchmarks.systems.step_actors import Workflow
 
 
 def increment(value: int) -> int:

@@ -10,12 +10,11 @@ from typing import Any
 
 from pysyncobj import SyncObj, SyncObjConf, SyncObjException, replicated
 
-from rayrdma.actors.bench.call_benchmark import Contender
-
-from .calls import CONTENDER_CALL_TIMEOUT_S
-from .followers import REPLICAS, all_exited, followers
-from .ports import free_port
-from .servers import HOST
+from benchmarks.systems.call_actors import Contender
+from benchmarks.systems.calls import CONTENDER_CALL_TIMEOUT_S
+from benchmarks.systems.servers import HOST
+from rayrdma.laboratory.bench.followers import REPLICAS, all_exited, followers
+from tests.ports import free_port
 
 
 class RaftCounter(SyncObj):  # type: ignore[misc]

@@ -16,11 +16,10 @@ import grpc
 from google.protobuf.empty_pb2 import Empty
 from google.protobuf.unknown_fields import UnknownFieldSet
 
-from rayrdma.actors.bench.call_benchmark import Contender
+from benchmarks.systems.call_actors import Contender
+from benchmarks.systems.calls import CONTENDER_CALL_TIMEOUT_S, retry_until_timeout
 from rayrdma.model.errors import EnvironmentProblem
-
-from .calls import CONTENDER_CALL_TIMEOUT_S, retry_until_timeout
-from .ports import free_port
+from tests.ports import free_port
 
 HOST = "127.0.0.1"
 

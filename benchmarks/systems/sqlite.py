@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 
-from rayrdma.actors.bench.call_benchmark import Contender
+from benchmarks.systems.call_actors import Contender
 
 
 @contextmanager

@@ -12,9 +12,8 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from rayrdma.actors.bench.step_benchmark import Workflow, call_workflows, step_workflows, task_workflows
-
-from .figures import Figure, against, figure
+from benchmarks.systems.step_actors import Workflow, call_workflows, step_workflows, task_workflows
+from rayrdma.laboratory.bench.figures import Figure, against, figure
 
 STEPS = 50
 WORKFLOWS_AT_ONCE, STEPS_OF_EACH = 100, 10
@@ -57,11 +56,11 @@ def steps(folder: Path, count: int = STEPS, rounds: int = ROUNDS) -> list[Figure
         concurrent = {"awaited @rayrdma.step on disk": many}
         # The peers are optional, and their modules cannot be imported without them.
         if "dbos" in peers:
-            from .dbos_steps import dbos_workflow
+            from benchmarks.systems.dbos_steps import dbos_workflow
 
             workflows[DBOS], concurrent[DBOS] = stack.enter_context(dbos_workflow(folder, WORKFLOWS_AT_ONCE))
         if "temporalio" in peers:
-            from .temporal_steps import temporal_workflow
+            from benchmarks.systems.temporal_steps import temporal_workflow
 
             workflows["Temporal's development server"] = stack.enter_context(temporal_workflow(folder))
         times = time_in_turns(workflows, count, rounds)

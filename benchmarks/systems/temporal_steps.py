@@ -17,11 +17,10 @@ from temporalio.client import Client
 from temporalio.service import RPCError
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
-from rayrdma.actors.bench.step_benchmark import Workflow
+from benchmarks.systems.calls import CONTENDER_CALL_TIMEOUT_S, retry_until_timeout
+from benchmarks.systems.step_actors import Workflow
 from rayrdma.model.errors import EnvironmentProblem
-
-from .calls import CONTENDER_CALL_TIMEOUT_S, retry_until_timeout
-from .ports import free_port
+from tests.ports import free_port
 
 HOST = "127.0.0.1"
 TASK_QUEUE = "compare"

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from rayrdma.actors.bench.wait_benchmark import awaited_events, time_events
-
-from .figures import Figure, against, figure
+from benchmarks.systems.wait_actors import awaited_events, time_events
+from rayrdma.laboratory.bench.figures import Figure, against, figure
 
 SAMPLES_PER_EVENT = 50
 """The number of samples for each kind of event."""

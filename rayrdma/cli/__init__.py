@@ -18,7 +18,7 @@ from typing import Annotated
 import typer
 
 from rayrdma.cli.actors import resume, status
-from rayrdma.cli.host import bench, compare, doctor
+from rayrdma.cli.host import bench, doctor
 from rayrdma.cli.inspection import calls, cancel, forget, show, stop
 from rayrdma.cli.output import Interrupted, warn
 from rayrdma.framework.core.serde.tracebacks import is_traceback
@@ -59,7 +59,6 @@ app = typer.Typer(
 )
 for command in COMMANDS:
     app.command(rich_help_panel="Actors" if command in ACTOR_COMMANDS else "Laboratory")(command)
-app.command(hidden=True)(compare)  # hidden, because it needs packages that `make compare` installs
 
 
 def _print_version(is_requested: bool) -> None:
@@ -136,7 +135,6 @@ def _check_arguments(arguments: list[str]) -> None:
 
 _EXTRAS = {
     **dict.fromkeys(("matplotlib", "networkx", "pyarrow", "pygraphviz", "scipy"), "lab"),
-    **dict.fromkeys(("grpc", "google", "pysyncobj"), "compare"),
     "aiohttp": "ui",
 }
 """Maps each optional dependency's module name to the pip extra that installs it."""

@@ -1,4 +1,4 @@
-"""The commands that examine this host: ``bench``, ``compare`` and ``doctor``."""
+"""The commands that examine this host: ``bench`` and ``doctor``."""
 
 from __future__ import annotations
 
@@ -57,17 +57,6 @@ def bench(
         except OSError as error:
             raise NotWritten(f"cannot write {report}: {error.strerror}; choose another file with --report") from error
         print(f"wrote {report}", file=sys.stderr)
-    return 0
-
-
-def compare(as_json: AsJson = False) -> int:
-    """Benchmark replicated actors against plain actors, PySyncObj, and Redis, etcd, DBOS and Temporal if installed."""
-    from rayrdma.laboratory.bench.compare import compare as run_compare
-    from rayrdma.laboratory.bench.compare import show
-
-    with _on_private_ray(), progress_reporter(lines=True) as report:
-        measured = run_compare(report)
-    print_command_result(measured, as_json, show)
     return 0
 
 

@@ -13,11 +13,11 @@ from typing import Any
 import pytest
 import yaml
 
-from rayrdma.laboratory.bench.ports import free_port
 from tests import monitoring
 from tests.cli.command import ROOT, run_alone
 from tests.heads import RAY, authenticate, head, is_listening, node
 from tests.leftovers import processes, wait_for
+from tests.ports import free_port
 
 JOINS = """
 import ray

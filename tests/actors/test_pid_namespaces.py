@@ -83,7 +83,7 @@ def test_a_failure_detector_gets_only_the_pids_of_its_namespace(ray: Mock, monke
 
 @pytest.mark.parametrize(
     ("command", "module", "address"),
-    [("bench", "suite", None), ("compare", "compare", None), ("bench --transport verbs", "verbs", "auto")],
+    [("bench", "suite", None), ("bench --transport verbs", "verbs", "auto")],
 )
 def test_a_benchmark_that_kills_by_pid_joins_no_cluster(
     monkeypatch: pytest.MonkeyPatch, command: str, module: str, address: str | None
@@ -93,7 +93,7 @@ def test_a_benchmark_that_kills_by_pid_joins_no_cluster(
     def measure(progress: object) -> None:
         seen.append(os.environ.get("RAY_ADDRESS"))
 
-    stub = SimpleNamespace(run_bench=measure, run_verbs_bench=measure, compare=measure, show=None)
+    stub = SimpleNamespace(run_bench=measure, run_verbs_bench=measure)
     monkeypatch.setitem(sys.modules, f"rayrdma.laboratory.bench.{module}", stub)
     monkeypatch.setenv("RAY_ADDRESS", "auto")
     assert main([*command.split(), "--json"]) == 0

@@ -113,12 +113,3 @@ def test_a_log_is_told_how_far_the_work_is_though_nothing_new_begins(
         while "counting [all] sheep (2 of 5 parts done, 0 s)\n" not in told:
             told += capsys.readouterr().err
     assert "counting [all] sheep\n" in told
-
-
-def test_what_compare_needs_is_named(rayrdma: Command, monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in "compare", "raft":
-        monkeypatch.delitem(sys.modules, f"rayrdma.laboratory.bench.{module}", raising=False)
-    monkeypatch.setitem(sys.modules, "pysyncobj", None)
-    finished = rayrdma("compare")
-    remedy = "run pip install '.[compare]' in rayrdma's source directory"
-    assert (finished.code, finished.said()) == (69, f"this command needs pysyncobj: {remedy}\n")

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from rayrdma import CrashSet, Experiment, RunConfig, ScalingConfig, make_topology
-from rayrdma.laboratory.bench.ports import free_port
 from rayrdma.laboratory.studies.exploration.exploration import explore
 from tests.cli.command import ROOT, environment
+from tests.ports import free_port
 
 EXAMPLES = ROOT / "examples"
 

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.laboratory.bench.ports import free_port
 from tests import commands, heads
 from tests.leftovers import wait_for
+from tests.ports import free_port
 from tests.readme import readme_sweep
 
 pytestmark = [pytest.mark.live, pytest.mark.stock, pytest.mark.timeout(900)]

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.laboratory.bench.ports import free_port
 from tests.cli.command import ROOT, environment
+from tests.ports import free_port
 
 from .examples import UPGRADE_STEPS, UpgradeStep, unpack_examples
 

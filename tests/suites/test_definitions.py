@@ -23,7 +23,7 @@ from tests.suites.definitions import (
 )
 from tests.suites.features import FEATURES
 
-NEED_OPTIONAL_LIBRARIES = "rayrdma.transports.verbs", "rayrdma.laboratory.bench"
+NEED_OPTIONAL_LIBRARIES = "rayrdma.transports.verbs", "rayrdma.laboratory.bench.verbs"
 
 
 def python_files(*directories: str) -> list[str]:

@@ -12,7 +12,7 @@ from typing import Any
 
 import cloudpickle
 
-from rayrdma.actors.bench.call_benchmark import TimedCounter
+from rayrdma.actors.bench.counter import TimedCounter
 from rayrdma.framework.code.bundle import bundle_class
 from rayrdma.framework.code.importer import USER_PROCESS_MODULES
 from rayrdma.framework.core.consensus.entries import Command, LogShape, MemorySet, Open

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from msgspec.structs import replace
 from rich.console import Console
 
 from rayrdma.terminal import grid
@@ -15,17 +14,6 @@ from .figures import Bench, Figure
 def show_bench(console: Console, bench: Bench) -> None:
     """Print all measurements in one table, each with its ratio to its baseline, followed by the software versions."""
     show_figures(console, "measured", bench.figures)
-    show_versions(console, bench)
-
-
-def show_tables(console: Console, bench: Bench) -> None:
-    """Print measurements named "<group>: <row>" as one table per group, followed by the software versions."""
-    tables: dict[str, list[Figure]] = {}
-    for each in bench.figures:
-        what, _, name = each.name.partition(": ")
-        tables.setdefault(what, []).append(replace(each, name=name))
-    for what, figures in tables.items():
-        show_figures(console, what, figures)
     show_versions(console, bench)
 
 

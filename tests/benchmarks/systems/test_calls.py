@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import io
+import os
 import sqlite3
 import threading
 import time
@@ -16,14 +17,13 @@ import pytest
 from msgspec.structs import replace
 from rich.console import Console
 
-from rayrdma.actors.bench import call_benchmark
-from rayrdma.actors.bench.call_benchmark import Contender, actor_contenders
-from rayrdma.laboratory.bench import calls
-from rayrdma.laboratory.bench.calls import measure_kill, time_calls
+from benchmarks.systems import __main__ as script
+from benchmarks.systems import call_actors, calls
+from benchmarks.systems.call_actors import Contender, actor_contenders
+from benchmarks.systems.calls import measure_kill, time_calls
+from benchmarks.systems.servers import fields, message, read_number, servers
+from benchmarks.systems.sqlite import sqlite
 from rayrdma.laboratory.bench.figures import Bench, Figure
-from rayrdma.laboratory.bench.servers import fields, message, read_number, servers
-from rayrdma.laboratory.bench.sqlite import sqlite
-from rayrdma.laboratory.bench.terminal import show_tables
 
 
 @pytest.fixture
@@ -31,7 +31,7 @@ def runner(monkeypatch: pytest.MonkeyPatch) -> Iterator[asyncio.Runner]:
     monkeypatch.setattr(calls, "BEFORE_KILL_S", 0.05)
     monkeypatch.setattr(calls, "AFTER_KILL_S", 0.05)
     monkeypatch.setattr(calls, "BURSTS_PER_CONTENDER", 1)
-    monkeypatch.setattr(call_benchmark, "CONCURRENT_CALLS", 20)
+    monkeypatch.setattr(call_actors, "CONCURRENT_CALLS", 20)
     with asyncio.Runner() as runner:
         yield runner
 
@@ -140,10 +140,19 @@ def test_what_etcd_is_told_and_says_is_protobuf() -> None:
 def test_what_belongs_together_is_in_one_table() -> None:
     one, other = Figure("a call: x", 1.0, 2.0, "us", a_second=3.0), Figure("lost: x", 4.0, None, "")
     console = Console(file=io.StringIO(), width=100)
-    show_tables(console, Bench([one, other, replace(one, name="a call: y")], {"ray": "2"}))
+    script.show_tables(console, Bench([one, other, replace(one, name="a call: y")], {"ray": "2"}))
     assert isinstance(console.file, io.StringIO)
     lines = [line.split() for line in console.file.getvalue().splitlines()]
     assert [line[:4] for line in lines if line] == [
         ["a", "call", "p50", "p99"], [*lines[1]], ["x", "1.00", "2.00", "us"], ["y", "1.00", "2.00", "us"],
         ["lost", "p50", "p99", "against"], [*lines[6]], ["x", "4.00"], ["ray", "2"],
     ]  # fmt: skip
+
+
+def test_the_comparison_kills_by_pid_and_so_joins_no_cluster(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("RAY_ADDRESS", "auto")
+    monkeypatch.setattr(script, "compare", lambda progress: {"address": os.environ.get("RAY_ADDRESS")})
+    script.main(["--json"])
+    assert capsys.readouterr().out == '{"address":null}\n'

@@ -30,12 +30,12 @@ import ray
 from ray.exceptions import GetTimeoutError
 
 import rayrdma
-from rayrdma.laboratory.bench.ports import free_port
 from tests import heads
 from tests.examples.shop.gauges import FILES, MEMORY, SHARED_MEMORY, THREADS, read_gauges
 from tests.examples.shop.payments import payment_service
 from tests.examples.shop.releases import EXAMPLE, read_requests
 from tests.leftovers import MARK, wait_for
+from tests.ports import free_port
 from tests.ray_home import use_ray_home
 
 MAX_RATIO = 1.2

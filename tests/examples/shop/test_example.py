@@ -6,10 +6,10 @@ import uuid
 import httpx
 import pytest
 
-from rayrdma.laboratory.bench.ports import free_port
 from tests.commands import run, succeed
 from tests.examples.shop.payments import payment_service
 from tests.examples.shop.releases import EXAMPLE, Release, read_requests
+from tests.ports import free_port
 
 WEB_WORKER = """
 from unittest.mock import patch

@@ -16,12 +16,12 @@ from typing import Any
 
 import pytest
 
-from rayrdma.laboratory.bench.ports import free_port
 from tests import commands, heads
 from tests.examples.shop.payments import payment_service
 from tests.examples.shop.releases import EXAMPLE, JOB_OPTIONS, Release, read_requests
 from tests.examples.shop.web_customer import ordering
 from tests.leftovers import processes, wait_for, wait_until_gone
+from tests.ports import free_port
 from tests.ray_home import ray_home
 from tests.test_wheel import build, copy_checkout
 

@@ -15,10 +15,10 @@ from typing import NamedTuple
 
 import pytest
 
-from rayrdma.laboratory.bench.ports import free_port
 from tests.framework.corpus.subject import TO_CLOSE
 from tests.framework.steps.postgresql import postgresql
 from tests.leftovers import wait_for
+from tests.ports import free_port
 from tests.ray_home import ray_home
 
 

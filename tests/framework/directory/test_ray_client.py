@@ -12,8 +12,8 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.laboratory.bench.ports import free_port
 from tests.leftovers import wait_for
+from tests.ports import free_port
 
 PROGRAM = """
 import sys

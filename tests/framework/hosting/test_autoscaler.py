@@ -12,8 +12,8 @@ import pytest
 from ray.autoscaler._private.fake_multi_node.node_provider import FAKE_HEAD_NODE_ID, FakeMultiNodeProvider
 from ray.util import get_node_ip_address
 
-from rayrdma.laboratory.bench.ports import free_port
 from tests.leftovers import processes, wait_for
+from tests.ports import free_port
 
 PROGRAM = """
 import sys, time

@@ -12,10 +12,10 @@ from msgspec.structs import replace
 from rayrdma.framework.common.metric_labels import metric_label
 from rayrdma.framework.hosting import metrics
 from rayrdma.framework.spec.status import MailStatus, ReplicaStatus, Status
-from rayrdma.laboratory.bench.ports import free_port
 from tests.heads import head
 from tests.leftovers import wait_until_gone
 from tests.monitoring import scrape
+from tests.ports import free_port
 
 LONG_NAME = "注文" * 500
 PROGRAM = f"""

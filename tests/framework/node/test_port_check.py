@@ -6,8 +6,8 @@ import pytest
 
 from rayrdma.framework.node import port_check
 from rayrdma.framework.node.segments import MachineShare
-from rayrdma.laboratory.bench.ports import free_port
 from rayrdma.model.errors import EnvironmentProblem
+from tests.ports import free_port
 
 
 def test_a_port_that_is_closed_is_named(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -26,12 +26,12 @@ from rayrdma.framework.storage.bucket import MAX_CONCURRENT_UPLOADS
 from rayrdma.framework.storage.files import open_storage_files, run_storage_steps
 from rayrdma.framework.storage.journal_reader import read_epoch
 from rayrdma.framework.storage.journal_writer import JournalWriter, write_snapshot
-from rayrdma.laboratory.bench.ports import free_port
 from rayrdma.transports.blobs.blob import MAX_BLOB_BYTES, blob_in_heap
 from rayrdma.transports.blobs.bundle import new_bundle
 from tests.framework.persistence.test_storing import Shop, lose
 from tests.framework.storage.slow_proxy import slow_proxy
 from tests.leftovers import wait_for
+from tests.ports import free_port
 
 pytestmark = [
     pytest.mark.live,

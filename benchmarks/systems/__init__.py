@@ -1,0 +1,1 @@
+"""The systems that replicated actors are compared with, and the workloads that all of them run."""
