@@ -4,6 +4,7 @@ import asyncio
 import contextvars
 import functools
 import gc
+import hashlib
 import operator
 import os
 import random
@@ -16,6 +17,7 @@ from types import AsyncGeneratorType
 from unittest.mock import DEFAULT, patch
 
 import pytest
+import ray
 from ray.exceptions import ActorDiedError
 
 import rayrdma
@@ -92,6 +94,18 @@ class Writer:
                     _stream = cycle.pop(0)
                 elif when == "early":
                     cycle = None
+
+    async def storing_an_error(self):
+        async def hashing():
+            hashed = hashlib.sha256()
+            yield 1
+            yield hashed
+
+        stream = hashing()
+        try:
+            raise ValueError(await anext(stream))
+        except ValueError as error:
+            self.error = error
 
     def put(self, value):
         self.values.append(value)
@@ -214,6 +228,18 @@ def test_a_snapshot_of_a_waiting_call_keeps_the_cleanup_of_its_async_generator(w
         assert not actor.is_locked()
         cluster.restart()
         assert not actor.is_locked()
+
+
+def test_a_generator_in_a_stored_traceback_neither_blocks_a_copy_nor_costs_more_collections():
+    with SimulatedCluster() as cluster:
+        actor = rayrdma.replicated(Writer).remote()
+        actor.storing_an_error()
+        with patch.object(gc, "collect") as collect:
+            actor.breaking()
+        waiting = actor.sleeping_twice.remote()
+        cluster.advance(2)
+        actor.copy_state()
+        assert (ray.get(waiting), collect.called) == (None, False)
 
 
 def test_one_that_it_only_leaves_early_is_replayed_and_costs_no_collection(caplog):

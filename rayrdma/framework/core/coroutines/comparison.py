@@ -26,7 +26,7 @@ from uuid import UUID
 
 from rayrdma.framework.core.coroutines.call_table import CallOrigin
 from rayrdma.framework.core.coroutines.event_loop.loop import ReplicatedLoop, Timer
-from rayrdma.framework.core.coroutines.event_loop.tasks import FinishedTask, Task
+from rayrdma.framework.core.coroutines.event_loop.tasks import FinishedTask, Task, state_of
 from rayrdma.framework.core.coroutines.frames.code_index import code_hash
 from rayrdma.framework.core.coroutines.frames.contents import frame_content
 from rayrdma.framework.core.coroutines.frames.liveness import FRAME_ATTRIBUTES
@@ -65,8 +65,7 @@ class Fingerprint(NamedTuple):
     """Hashes of everything on which an actor's future depends. None stands for something that cannot be inspected.
 
     Attributes:
-        state: covers the instance with its waiters, the timers that belong to no task, the ready callbacks, and
-            the number of async generators, of which an abandoned one has yet to clean up.
+        state: covers the instance with its waiters, the timers that belong to no task, and the ready callbacks.
         tasks: covers each task, by number.
     """
 
@@ -86,6 +85,11 @@ def fingerprint(value: Any, loop: ReplicatedLoop) -> Fingerprint:
     """Return the fingerprint of an instance and its event loop."""
     walker = _Walker(loop)
     hashes = {number: walker.walk(content, number) for number, content in _contents(value, loop)}
+    for number, task in loop.tasks.items():
+        # An async generator that the task has abandoned has yet to clean up, so a copy needs it too.
+        abandoned = sum(id(each) not in walker.opened_ids for each in state_of(task).open_generators())
+        if abandoned and (hashed := hashes[number]):
+            hashes[number] = hashed + b"%d" % abandoned
     hashes |= dict.fromkeys(loop.stopped)
     return Fingerprint(hashes.pop(0), hashes)
 
@@ -121,7 +125,7 @@ def _contents(value: Any, loop: ReplicatedLoop) -> Iterator[tuple[int, list[Any]
     timers = defaultdict(list)
     for _, timer in sorted(loop.timers.items()):
         timers[timer.owner if timer.owner in loop.tasks else 0].append(timer)
-    yield 0, [value, timers[0], len(loop.open_generators), *loop.ready]
+    yield 0, [value, timers[0], len(loop.collected), *loop.ready]
     for number, task in sorted(loop.tasks.items()):
         yield number, _task_content(task, timers[number])
 

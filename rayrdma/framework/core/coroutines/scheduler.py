@@ -390,8 +390,6 @@ class Scheduler:
     def _pass_generators_on(self, task: Task) -> None:
         """Give the async generators of a task that has ended to its call, or to the loop if that has ended too."""
         state = state_of(task)
-        if self.loop.generators and self.loop.tasks.keys() <= {task.number}:
-            self.loop.outlived |= self.loop.generators  # those that were loaded belong to no task
         if not state.generators:
             return
         if (root := self.calls.get(state.ticket, task)) is task:

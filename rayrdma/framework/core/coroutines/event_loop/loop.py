@@ -283,11 +283,6 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
         return deadlines[0][0] if deadlines else math.inf
 
     @property
-    def open_generators(self) -> list[Any]:
-        """The async generators that have yet to finish, whether or not anything refers to them."""
-        return [each for each in (*self.generators, *self.collected) if each.ag_frame is not None]
-
-    @property
     def is_idle(self) -> bool:
         """Whether the loop holds nothing, so that the actor's instance is its whole state."""
         return not (self.tasks or self.ready or self.timers)

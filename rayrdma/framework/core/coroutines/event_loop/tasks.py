@@ -62,6 +62,10 @@ class TaskState:
         self.coroutine = coroutine
         self.children: list[int] = []
 
+    def open_generators(self) -> list[Any]:
+        """Return those of `generators` that have yet to clean up. The task may no longer refer to them."""
+        return [each for each in self.generators or () if each.ag_frame is not None]
+
 
 def _read_only(name: str) -> Any:
     """Return a property of a task that reads an attribute of its `TaskState`."""

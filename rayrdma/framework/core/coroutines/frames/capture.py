@@ -46,12 +46,15 @@ class WithLoop(WithTasks):
         parked = [*loop.parked.values()]
         markers = EndOfState(), DeferredVariables()
         content = loop.semaphores, tasks, parked, loop.timers, ready
-        return loading.fill_loop, (self.value, markers, *content, *loop.open_generators)
+        return loading.fill_loop, (self.value, markers, *content, *loop.collected)
 
 
 def _parts_of(task: Task) -> tuple[dict[str, Any], tuple[dict[str, Any], list[Any]]]:
     """Return the attributes of a task's `TaskState`, and what it has in common with any future."""
-    return {name: getattr(state_of(task), name) for name in TASK_ATTRIBUTES}, (attributes_of(task), callbacks_of(task))
+    own = {name: getattr(state_of(task), name) for name in TASK_ATTRIBUTES}
+    if generators := state_of(task).open_generators():
+        own["generators"] = generators
+    return own, (attributes_of(task), callbacks_of(task))
 
 
 def frame_pieces(value: Any, loop: ReplicatedLoop) -> list[Piece]:

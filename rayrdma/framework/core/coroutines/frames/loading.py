@@ -12,6 +12,7 @@ from decimal import setcontext
 from functools import partial
 from types import AsyncGeneratorType, CellType, FunctionType, MethodType
 from typing import Any, NamedTuple
+from weakref import WeakSet
 
 from rayrdma.framework.core.coroutines.event_loop.loop import ReplicatedLoop
 from rayrdma.framework.core.coroutines.event_loop.tasks import Task, state_of
@@ -149,11 +150,11 @@ def _add_callbacks(future: asyncio.Future[Any], callbacks: list[Any]) -> None:
 
 
 def fill_loop(
-    value: Any, _: object, semaphores: Any, tasks: Any, parked: Any, timers: Any, ready: Any, *_generators: Any
+    value: Any, _: object, semaphores: Any, tasks: Any, parked: Any, timers: Any, ready: Any, *_collected: Any
 ) -> Any:
     """Give the loading loop the rest of its content, and return the actor's instance.
 
-    The pickle lists all async generators, so that the loop also cleans up those to which nothing refers.
+    The pickle lists the abandoned async generators too. Once they are freed, the loop cleans them up.
     """
     loop = loading_loop()
     loop.semaphores = semaphores
@@ -162,7 +163,7 @@ def fill_loop(
     loop.ready.clear()
     for task, name, (own, state) in tasks:
         task.set_name(name)
-        vars(state_of(task)).update(own)
+        vars(state_of(task)).update(own, generators=WeakSet(own.get("generators", ())))
         fill_pending_future(task, state)
         loop.steps = max(loop.steps, task.last_step)
     loop.tasks = {task.number: task for task, _, _ in tasks}
