@@ -17,7 +17,10 @@ from rayrdma.framework.watch.named_values import Variable
 from rayrdma.framework.watch.outside_state import MAX_ALWAYS_COMPARED, MISSING, Contents, Place, is_cache
 from rayrdma.framework.watch.summaries import fingerprint
 
-_VARIABLE_REMEDY = "keep the value in self, load it with functools.cache, or put 'cache' in the name of a cache"
+_VARIABLE_REMEDY = (
+    "keep the value in self (a copy.deepcopy, if it starts as a global), load it with functools.cache, "
+    "or put 'cache' in the name of a cache"
+)
 _CONTEXT_REMEDY = "keep the value in self, or reset the variable before the method returns"
 _RESET = object()
 _left_set: set[ContextVar[Any]] = set()

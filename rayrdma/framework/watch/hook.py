@@ -25,6 +25,7 @@ from weakref import WeakSet, finalize, ref
 from rayrdma.framework.code.library_options import OPTION_SETTERS
 from rayrdma.framework.code.packages import package_of
 from rayrdma.framework.core.serde.collector import pause_collections, resume_collections
+from rayrdma.framework.core.state_machine.context import current_context
 from rayrdma.framework.core.state_machine.events import (
     HOOK_REPLACERS,
     OWN_WATCHED_FUNCTIONS,
@@ -472,7 +473,9 @@ class ProfileHook(Hook):
                 lines = unseen.get(name, variable.lines)
                 unseen = unseen | {name: lines and variable.lines and lines | variable.lines}  # empty means all lines
         for variable in names.kept:
-            self._add_contents((id(variable.place.owner), variable.place.name), variable, variable.place.read())
+            kept = self._add_contents((id(variable.place.owner), variable.place.name), variable, variable.place.read())
+            if min(variable.to_store, variable.to_release) < kept.depth:
+                self._log_own_copy()
         changes.may_view_tensor |= names.may_view_tensor
         if changes.may_view_tensor:
             changes.add_viewed_tensors()
@@ -484,6 +487,11 @@ class ProfileHook(Hook):
             self._importing.append((names, frame))
             self._after_import()
         return unseen
+
+    def _log_own_copy(self) -> None:
+        """Give all replicas this instance. If only theirs shared a part with a global, a replay would change that."""
+        if (context := current_context(None)) is not None and context.is_own_copy and not self._execution.is_replay:
+            context.is_own_copy, self._execution.needs_state = False, True
 
     def _add_contents(self, key: tuple[int, str], variable: Variable, value: Any) -> Contents:
         verdicts = self._verdicts

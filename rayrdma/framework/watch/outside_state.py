@@ -68,7 +68,7 @@ _HELD_ATTRIBUTES = {
     "torch.optim.optimizer": ("param_groups", "state"),
 }
 """Where other objects hold the user's values, by the module of their base class."""
-_CACHE_NAME = re.compile(r"cache|memo(?!r)", re.IGNORECASE)
+_CACHE_NAME = re.compile(r"cache|memo(?![rs])", re.IGNORECASE)
 
 
 def is_cache(name: str) -> bool:

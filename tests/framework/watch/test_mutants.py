@@ -18,6 +18,7 @@ from rayrdma.framework.watch import hook
 from rayrdma.laboratory.mutants.diff import read_patches
 from tests.framework.watch import (
     outside_idioms,
+    test_aliases,
     test_bad_input,
     test_callbacks,
     test_cleanup,
@@ -127,6 +128,9 @@ SCENARIOS = {
         test_callbacks.test_an_async_generator_that_a_call_leaves_in_a_cycle_is_cleaned_up_with_that_call, "itself"
     ),
     "collected_generator": collects_once,
+    "own_copy": partial(
+        test_aliases.test_a_rollback_that_copies_the_part_does_not_let_replays_change_the_global, "users", "tag"
+    ),
     "generator_in_frames": partial(keeps_a_generator, "early"),
     "generator_in_base": partial(keeps_a_generator, "early"),
     "loaded_generator": partial(keeps_a_generator, "late"),

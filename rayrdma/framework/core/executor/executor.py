@@ -325,7 +325,7 @@ class Executor(Auditor):
         is_accepted = attempt.by_state and attempt.info.method.startswith((SETTLE, OUTBOX_PREFIX))
         execution.effect = "" if is_accepted else assumed_effect
         execution.clock_ns, execution.is_by_state = 0, attempt.by_state
-        execution.other_results = []
+        execution.other_results, execution.needs_state = [], False
         self._needs_state = False
         watch = execution.watch = self._watch if attempt.info.is_user_code else None
         try:
@@ -338,6 +338,7 @@ class Executor(Auditor):
             raise self._step_down_error
         if execution.unreproduced and (error := self._abandon_rollback()):
             raise refusal_after_io(error) if self._has_done_io() else refusal(error)
+        self._needs_state |= execution.needs_state
         attempt.effect = execution.effect or assumed_effect
         attempt.clock_ns = clock_ns = execution.clock_ns
         attempt.other_results = execution.other_results

@@ -187,6 +187,7 @@ class ActorMachine:
         self.references = ReferenceTable()
         self.seeded_at: Moment | None = None
         self.generator: Random | None = None
+        self.is_own_copy = True
 
     def replace_state(self, value: Any, outbox: Outbox) -> None:
         """Replace the instance and the outbox, and keep the class version."""

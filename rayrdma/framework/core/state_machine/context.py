@@ -33,6 +33,8 @@ class MethodContext(Protocol):
         outgoing: the messages that the method has sent or cancelled so far. They reach the outbox when it ends.
         generator: the generator that `random` returned last; None if there is none yet.
         seeded_at: the moment that ``generator`` was seeded from.
+        is_own_copy: whether the instance was loaded here and has not been logged since. Another replica's may then
+            still share a part with a global, which loading has copied.
     """
 
     value: Any
@@ -43,6 +45,7 @@ class MethodContext(Protocol):
     outgoing: list[Outgoing]
     generator: Random | None
     seeded_at: Moment | None
+    is_own_copy: bool
 
     def call_pool_member(self, name: str, actor_id: str, method: str, arguments: bytes) -> bytes:
         """Call another actor of the same pool, given its full name and actor id, and return the packed result."""

@@ -109,6 +109,7 @@ class Execution:
         effect: the first thing that the command did outside the process, as a verb phrase such as ``"opens a file"``;
             empty if there was none.
         acting_message: the number of the message that has had that effect; 0 if the command has delivered none.
+        needs_state: whether the leader must log the state although the command has had no effect.
         blocks_effects: whether such an action raises an error instead, as it must while coroutines are restored.
         was_stopped: whether the guard has stopped an effect since this was last reset.
         is_muted: whether the leader stops such an action, because a refused tick may have done it already (W7).
@@ -156,6 +157,7 @@ class Execution:
         "launcher",
         "log_time_ns",
         "logged_clock_ns",
+        "needs_state",
         "new_blob",
         "other_results",
         "read_answers",
@@ -173,7 +175,7 @@ class Execution:
         self.effect = ""
         self.acting_message = 0
         self.blocks_effects = self.was_stopped = False
-        self.is_muted = self.is_by_state = False
+        self.is_muted = self.is_by_state = self.needs_state = False
         self.clock_ns = 0
         self.logged_clock_ns = 0
         self.sources: Any = None
