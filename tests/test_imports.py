@@ -260,9 +260,10 @@ def test_public_names_of_the_framework_come_from_its_public_packages() -> None:
     """Everything else in the framework is private."""
     framework = "rayrdma.framework.", "rayrdma.system."
     public = "rayrdma.framework.api.", "rayrdma.framework.primitives."
-    sources = {name: f"rayrdma.{module}" for name, module in rayrdma._MODULE.items()}
+    stub = _import_statements(ast.parse((ROOT / "rayrdma/__init__.pyi").read_text()))
+    # Type checkers see only the names that the stub imports as ``X as X``.
+    sources = {alias.asname: f"rayrdma.{node.module}" for node in stub for alias in node.names}
     assert sources.keys() == set(rayrdma.__all__)
-    assert {f"{module}.{name}" for name, module in sources.items()} <= {name for name, _ in imports("__init__.py")}
     for name, module in sources.items():
         defined_in = getattr(getattr(rayrdma, name), "__module__", "")
         if module.startswith(framework) or defined_in.startswith(framework):

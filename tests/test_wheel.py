@@ -72,7 +72,7 @@ def test_the_wheel_holds_what_a_diagram_is_walked_with(wheel: Path):
 
 def test_the_wheel_is_typed_and_licensed_and_brings_the_command(wheel: Path):
     info = f"rayrdma-{VERSION}.dist-info"
-    assert {"rayrdma/py.typed", f"{info}/licenses/LICENSE"} <= names(wheel)
+    assert {"rayrdma/py.typed", "rayrdma/__init__.pyi", f"{info}/licenses/LICENSE"} <= names(wheel)
     assert "rayrdma = rayrdma.__main__:main" in zipfile.ZipFile(wheel).read(f"{info}/entry_points.txt").decode()
 
 

@@ -5,6 +5,7 @@ pip:
   - blake3>=1
   - cloudpickle>=3
   - greenlet>=3.1
+  - lazy-loader>=0.4
   - msgspec>=0.21
   - numpy>=1.26
   - pynacl>=1.6
