@@ -5,8 +5,8 @@ import subprocess
 import sys
 import time
 from contextlib import ExitStack, contextmanager, suppress
-from pathlib import Path
 
+import psutil
 import ray
 
 from tests.leftovers import wait_for
@@ -37,16 +37,12 @@ def seconds_of(function, *args):
 
 def cpu_seconds():
     """Return the CPU time of this process and of each descendant, by pid. It includes their finished forks."""
-    children, ticks = {}, {}
-    for path in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError):  # the process has just ended
-            fields = (path / "stat").read_text().rpartition(")")[2].split()
-            children.setdefault(int(fields[1]), []).append(int(path.name))
-            ticks[int(path.name)] = sum(map(int, fields[11:15]))  # utime, stime, cutime and cstime
-    family = [os.getpid()]
-    for pid in family:
-        family += children.get(pid, ())
-    return {pid: ticks[pid] / os.sysconf("SC_CLK_TCK") for pid in family}
+    seconds, this = {}, psutil.Process()
+    for process in this, *this.children(recursive=True):
+        with suppress(psutil.Error):  # the process has just ended
+            times = process.cpu_times()
+            seconds[process.pid] = times.user + times.system + times.children_user + times.children_system
+    return seconds
 
 
 def time_call(method, *args):

@@ -28,7 +28,7 @@ MISSING_IN_OLD_BUILDS = re.compile(
 
 ON_A_MAC = """
 import os, select, sys, sysconfig
-import ray, zmq  # their own builds are for Linux
+import psutil, ray, zmq  # their own builds are for Linux
 
 sysconfig.get_config_vars()  # its data is found by the name of the platform
 sys.platform = "darwin"
@@ -80,6 +80,9 @@ def test_another_system_gets_one_line_and_keeps_the_simulator(tmp_path):
 
 WITHOUT_LINUX = """
 import fcntl, os, select, sys, sysconfig
+import psutil  # its build for macOS needs no /proc, but this one does
+
+psutil.virtual_memory = lambda memory=psutil.virtual_memory(): memory
 
 def hide_linux_files(event, arguments):
     if event in ("open", "os.listdir", "os.scandir") and str(arguments[0]).startswith(("/proc", "/sys/", "/dev/shm")):

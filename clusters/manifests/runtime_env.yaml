@@ -8,6 +8,7 @@ pip:
   - lazy-loader>=0.4
   - msgspec>=0.21
   - numpy>=1.26
+  - psutil>=6
   - pynacl>=1.6
   - pyzmq>=26
   - rich>=13

@@ -13,6 +13,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
+import psutil
+
 from rayrdma.model.errors import UsageError
 from rayrdma.system import cgroups
 
@@ -37,7 +39,8 @@ def bytes_available(usable_share: float = 1.0) -> int:
     Args:
         usable_share: the share of the host's memory, and of each limit, that may be in use.
     """
-    limits = [(_host_available_bytes(), _host_total_bytes()), *cgroups.memory_limits()]
+    host = psutil.virtual_memory()
+    limits: list[tuple[int, int]] = [(host.available, host.total), *cgroups.memory_limits()]
     return max(0, min(free - int(total * (1 - usable_share)) for free, total in limits))
 
 
@@ -61,21 +64,6 @@ def private_bytes(pid: int | str = "self") -> int:
     finally:
         os.close(descriptor)
     return (resident_pages - shared_pages) * os.sysconf("SC_PAGE_SIZE")
-
-
-def _host_available_bytes() -> int:
-    """Return the kernel's estimate of the bytes that can be allocated without swapping."""
-    try:
-        for line in Path("/proc/meminfo").read_text(encoding="ascii").splitlines():
-            if line.startswith("MemAvailable:"):
-                return int(line.split()[1]) * 1024
-    except OSError:
-        pass  # not Linux: fall back to the total physical memory
-    return _host_total_bytes()
-
-
-def _host_total_bytes() -> int:
-    return os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
 
 
 def require_bytes(needed: int, what: str) -> None:
