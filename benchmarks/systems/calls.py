@@ -15,6 +15,8 @@ from inspect import iscoroutinefunction
 from itertools import chain
 from typing import Any, NamedTuple
 
+from tenacity import Retrying, retry_if_exception_type, stop_after_delay, wait_fixed
+
 from benchmarks.systems.call_actors import CONCURRENT_CALLS, Contender
 from rayrdma.laboratory.bench.figures import Figure, against, figure
 
@@ -197,11 +199,5 @@ def retry_until_timeout(function: Callable[[], Any]) -> Any:
     Raises:
         OSError: the call still failed after `CONTENDER_CALL_TIMEOUT_S` seconds.
     """
-    deadline = time.monotonic() + CONTENDER_CALL_TIMEOUT_S
-    while True:
-        try:
-            return function()
-        except OSError:
-            if time.monotonic() > deadline:
-                raise
-            time.sleep(0.01)
+    stop = stop_after_delay(CONTENDER_CALL_TIMEOUT_S)
+    return Retrying(retry=retry_if_exception_type(OSError), stop=stop, wait=wait_fixed(0.01), reraise=True)(function)
