@@ -43,6 +43,7 @@ from rayrdma.framework.replica.watchdog import PoolWatchdog, StrikeForwarder
 from rayrdma.framework.spec.status import Failure, local_failures
 from rayrdma.model.operations import READ_REGION
 from rayrdma.model.regions import ENCODE, Region
+from rayrdma.system.files import replacing
 from rayrdma.system.process.omega import is_process_dead
 from rayrdma.system.ray_support.nodes import actors_of, raylet, this_node_id, was_restarted
 from rayrdma.system.ray_support.ray_private import actor_class_by_name
@@ -140,9 +141,8 @@ class LogMemoryHost:
         )
         self._address = f"{self._server.address}|{secret}"
         if not has_address:  # a restart reuses the saved address and writes nothing, so it works while /dev/shm is full
-            draft = address_file.with_suffix(".new")
-            draft.write_text(f"{self._address.partition('|')[0]}|{key}|{secret}")
-            draft.rename(address_file)
+            with replacing(address_file) as draft:
+                draft.write_text(f"{self._address.partition('|')[0]}|{key}|{secret}")
         self._verbs = VerbsHost(log_directory, self._regions, processes)
         log_directory.membership.register_server()
         if pool:

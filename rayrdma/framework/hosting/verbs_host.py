@@ -20,6 +20,7 @@ from rayrdma.framework.node.log_directory import LogDirectory
 from rayrdma.framework.node.segments import VERBS_HEARTBEATS
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import Region
+from rayrdma.system.files import replacing
 from rayrdma.transports.verbs.files import why_unsupported
 from rayrdma.transports.verbs.here import check_usable_for_actors
 
@@ -73,9 +74,8 @@ class VerbsHost:
             key = new_key()
             secret = secrets.token_hex(16)
             endpoint = self._serve(f"tcp://{ray.util.get_node_ip_address()}:*", key, secret)
-            draft = self._address_file.with_suffix(".new")
-            draft.write_text(f"{endpoint}|{key}|{secret}")
-            draft.rename(self._address_file)
+            with replacing(self._address_file) as draft:
+                draft.write_text(f"{endpoint}|{key}|{secret}")
         return self._address, ""
 
     def test(self, process: int, servers: Sequence[str]) -> tuple[int, str] | None:

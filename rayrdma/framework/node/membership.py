@@ -27,6 +27,7 @@ from rayrdma.framework.node.errors import DirectoryGone
 from rayrdma.framework.node.metadata import write_metadata
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.system.files import replacing
 from rayrdma.system.process.omega import is_process_dead, is_process_running, pid_namespace
 from rayrdma.system.process.robust_mutex import RobustMutex
 from rayrdma.transports.ownership import UntrustedPath, read_private
@@ -167,9 +168,8 @@ class Membership:
         The caller must already be listening on its socket, because clients connect as soon as they see the pid.
         """
         RobustMutex.create(self._path / f"{process}.mutex")
-        temporary = self._path / f"{process}.new"
-        temporary.write_text(str(os.getpid()))
-        temporary.rename(self._path / f"{process}.pid")
+        with replacing(self._path / f"{process}.pid") as draft:
+            draft.write_text(str(os.getpid()))
 
     def unregister(self, process: int) -> None:
         """Withdraw the pid of a replica that has stopped. Its operating-system process may keep running."""

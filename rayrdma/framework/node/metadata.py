@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from rayrdma.model.regions import ENCODE
+from rayrdma.system.files import replacing
 from rayrdma.transports.ownership import check_directory
 
 
@@ -15,6 +16,5 @@ def write_metadata(path: Path, value: object) -> None:
         UntrustedPath: the file's directory is not private to a trusted user.
     """
     check_directory(path.parent)
-    temporary = path.with_name(f"{path.name}.new")
-    temporary.write_bytes(ENCODE(value))
-    temporary.rename(path)
+    with replacing(path) as draft:
+        draft.write_bytes(ENCODE(value))

@@ -22,6 +22,7 @@ from rayrdma.framework.core.consensus.serving import LOG_TIME, ReadCall
 from rayrdma.framework.core.serde.calls import NO_ARGUMENTS, unpack
 from rayrdma.framework.node.dialing import LocalDialer
 from rayrdma.framework.node.log_directory import LogDirectory
+from rayrdma.system.files import replacing
 from rayrdma.system.linux_constants import CLOCK_BOOTTIME
 
 SYNC_JOB, SAVE_JOB = "clock synchronization", "saving the log time"
@@ -94,13 +95,9 @@ def _read_offset(path: Path) -> int | None:
 
 
 def _write_offset(path: Path, offset_ns: int) -> float:
-    temporary = path.with_name(f"{path.name}.{os.urandom(4).hex()}")
-    with contextlib.suppress(FileNotFoundError):  # the directory is gone if the actor was stopped
-        try:
-            temporary.write_bytes(b"%d" % offset_ns)
-            temporary.replace(path)
-        finally:
-            temporary.unlink(missing_ok=True)
+    # The directory is gone if the actor was stopped.
+    with contextlib.suppress(FileNotFoundError), replacing(path, writer=os.urandom(4).hex()) as draft:
+        draft.write_bytes(b"%d" % offset_ns)
     return NEVER
 
 

@@ -6,7 +6,6 @@ points to a folder only after its result is written. An interrupted run keeps it
 
 from __future__ import annotations
 
-import os
 import re
 import shlex
 import time
@@ -15,6 +14,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from rayrdma.model.errors import NotWritten, UsageError
+from rayrdma.system.files import replacing
 
 LATEST = "latest"
 
@@ -39,11 +39,8 @@ class RunFolder:
     def write(self, file: str, content: bytes | Iterable[bytes]) -> None:
         """Write a file atomically, whole or from pieces, replacing any previous content."""
         path = self.path / file
-        with _writing(path):
-            unfinished = path.with_name(f".{file}.unfinished")
-            with unfinished.open("wb") as stream:
-                stream.writelines([content] if isinstance(content, bytes) else content)
-            os.replace(unfinished, path)
+        with _writing(path), replacing(path) as draft, draft.open("wb") as stream:
+            stream.writelines([content] if isinstance(content, bytes) else content)
 
     def append(self, file: str, content: bytes) -> None:
         """Append to a file, creating it if necessary."""
@@ -66,10 +63,8 @@ class RunFolder:
     def mark_latest(self) -> None:
         """Point the ``latest`` symlink at this folder, atomically."""
         link = self.path.parent / LATEST
-        with _writing(link):
-            unfinished = link.with_name(f".{LATEST}.{self.path.name}")
-            unfinished.symlink_to(self.path.name)
-            os.replace(unfinished, link)
+        with _writing(link), replacing(link, writer=self.path.name) as draft:
+            draft.symlink_to(self.path.name)
 
 
 def local_output_path(path: Path | str) -> Path:
