@@ -6,12 +6,13 @@ for an attribute that does not match its declared type.
 
 from __future__ import annotations
 
+from json import detect_encoding
 from pathlib import Path
 from xml.etree import ElementTree
 
 from rayrdma.clusters.parsed_graph import ParsedGraph
 from rayrdma.model.errors import UsageError
-from rayrdma.text_files import decode_text, has_byte_order_mark
+from rayrdma.text_files import decode_text
 
 from .weights import weight_among
 
@@ -25,7 +26,7 @@ DIRECTED = {
 def read_xml(content: bytes, file: Path) -> ParsedGraph:
     """Parse a GraphML or GEXF file, in the encoding that its byte order mark or its XML declaration specifies."""
     # An editor that saves a file in another encoding writes a byte order mark, but does not update the declaration.
-    document = decode_text(content, file) if has_byte_order_mark(content) else content
+    document = content if detect_encoding(content) == "utf-8" else decode_text(content, file)
     try:
         root = ElementTree.fromstring(document)
     # ValueError and LookupError come from an unsupported or unknown encoding.

@@ -2,22 +2,11 @@
 
 from __future__ import annotations
 
-import codecs
 import re
+from json import detect_encoding
 from pathlib import Path
 
 from rayrdma.model.errors import UsageError
-
-ERROR_CONTEXT_BYTES = 20
-"""The number of bytes of context that a decoding error shows on each side of the invalid byte."""
-
-_BOM_ENCODINGS = {  # UTF-32 comes before UTF-16, because its little-endian byte order mark starts with UTF-16's.
-    codecs.BOM_UTF8: "UTF-8",
-    codecs.BOM_UTF32_LE: "UTF-32",
-    codecs.BOM_UTF32_BE: "UTF-32",
-    codecs.BOM_UTF16_LE: "UTF-16",
-    codecs.BOM_UTF16_BE: "UTF-16",
-}
 
 
 def read_bytes(file: Path, hint: str) -> bytes:
@@ -35,7 +24,7 @@ def read_bytes(file: Path, hint: str) -> bytes:
 
 
 def read_text(file: Path, hint: str) -> str:
-    r"""Return a file's text, decoded as UTF-8 unless a byte order mark specifies another encoding.
+    r"""Return a file's text, which may be in UTF-8, UTF-16 or UTF-32.
 
     Byte order marks are removed, and line endings are normalized to ``\n``.
 
@@ -47,29 +36,13 @@ def read_text(file: Path, hint: str) -> str:
     return decode_text(read_bytes(file, hint), file)
 
 
-def has_byte_order_mark(content: bytes) -> bool:
-    """Return whether ``content`` starts with the byte order mark of a Unicode encoding."""
-    return content.startswith(tuple(_BOM_ENCODINGS))
-
-
 def decode_text(content: bytes, file: Path) -> str:
     """Decode the content of ``file`` as `read_text` does."""
-    encoding = next((name for mark, name in _BOM_ENCODINGS.items() if content.startswith(mark)), "UTF-8")
     try:
-        text = content.decode(encoding)
+        text = content.decode(detect_encoding(content))
     except UnicodeDecodeError as error:
-        begin = content.rfind(b"\n", 0, error.start) + 1
-        excerpt = (
-            content[max(begin, error.start - ERROR_CONTEXT_BYTES) : error.end + ERROR_CONTEXT_BYTES]
-            .split(b"\n")[0]
-            .rstrip()
-        )
-        raise UsageError(
-            f"line {content[:begin].count(10) + 1} of {file} is not valid {encoding}: "
-            f"'{excerpt.decode('UTF-8', 'backslashreplace')}'; save the file as UTF-8"
-        ) from error
-    if "\0" in text:
-        raise UsageError(f"{file} is binary, or UTF-16 without a byte order mark; save it as UTF-8")
+        line = error.object.count(b"\n", 0, error.start) + 1
+        raise UsageError(f"line {line} of {file} is not valid {error.encoding.upper()}; save it as UTF-8") from error
     # Concatenated files have byte order marks at the start of later lines too. A mark inside a line is kept.
     return re.sub("^\ufeff+", "", text.replace("\r\n", "\n").replace("\r", "\n"), flags=re.MULTILINE)
 

@@ -19,6 +19,7 @@ from rayrdma.text_files import read_text
         "Zürich\rb\r".encode("utf-16"),
         "\ufeffZürich\n\ufeffb\n".encode("utf-16-be"),
         "Zürich\nb\n".encode("utf-32"),
+        "Zürich\nb\n".encode("utf-16-le"),
         "\ufeffZürich\n\ufeffb\n".encode(),
     ],
 )
@@ -30,9 +31,9 @@ def test_text_is_read_as_it_was_meant(content: bytes, tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("content", "said"),
     [
-        ("a\nZürich,1\nc".encode("latin-1"), r"line 2 of .*in.txt is not valid UTF-8: 'Z\\xfcrich,1'; save"),
+        ("a\nZürich,1\nc".encode("latin-1"), r"line 2 of .*in.txt is not valid UTF-8; save it as UTF-8"),
         (b"\xff\xfe\x00", r"line 1 of .*in.txt is not valid UTF-16"),
-        ("a\n".encode("utf-16-le"), "in.txt is binary, or UTF-16 without a byte order mark"),
+        (b"\xef\xbb\xbfa\n\xfc", "line 2 of .*in.txt is not valid UTF-8"),
     ],
 )
 def test_what_is_no_text_is_named(content: bytes, said: str, tmp_path: Path) -> None:

@@ -77,7 +77,7 @@ def changed(change: Callable[[dict[str, Any]], object]) -> Callable[[bytes], byt
     ("spoil", "code", "names"),
     [
         (lambda content: content[: len(content) // 2], 64, ["not a replay file", "replay.json"]),
-        (lambda content: b"\x00\xff", 64, ["is not valid UTF-8"]),
+        (lambda content: b"\x89PNG", 64, ["is not valid UTF-8"]),
         (lambda content: b"", 64, ["not a replay file"]),
         (lambda content: b'{"format": "flight-recorder", "version": 1}', 64, ["'flight-recorder'", "'rayrdma-replay'"]),
         (changed(lambda replay: replay.update(version=1)), 64, ["version 1", "reads version 3"]),
