@@ -6,7 +6,6 @@ The file is the only record of what has been done. Each row is one line, and is 
 from __future__ import annotations
 
 import csv
-import fcntl
 import io
 import os
 import warnings
@@ -15,6 +14,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Generic, TypeVar
 
+import filelock
 import msgspec
 
 from rayrdma.model.errors import NotWritten, UsageError
@@ -43,16 +43,13 @@ def locked_folder(folder: Path) -> Iterator[None]:
         NotWritten: the directory cannot be created or written.
     """
     with _writing(folder):
-        folder.mkdir(parents=True, exist_ok=True)
-        lock = (folder / LOCK).open("ab")
+        try:
+            lock = filelock.FileLock(folder / LOCK).acquire(blocking=False)
+        except filelock.Timeout:
+            raise FolderInUse(
+                f"another sweep is running in {folder}; wait for it, or choose another directory with --out"
+            ) from None
     with lock:
-        with _writing(folder):
-            try:
-                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
-                raise FolderInUse(
-                    f"another sweep is running in {folder}; wait for it, or choose another directory with --out"
-                ) from None
         yield
 
 
