@@ -6,25 +6,25 @@ import contextlib
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from functools import partial
-from typing import Any
+from typing import TypeVar
 
 from rayrdma.actors.by_value import dump, load, load_result
 from rayrdma.actors.ray_tasks import RetryingTasks
 from rayrdma.clusters.isolation import call_isolated
+from rayrdma.laboratory.simulator.pools import Pool, ProtocolLoader
 from rayrdma.model.protocol import Protocol
 from rayrdma.system.ray_support.cluster import ray_session
 
+T = TypeVar("T")
 MIN_QUEUED_TASKS = 8
 """How many points a sweep queues on a small cluster, or on one that has no worker node yet."""
 
 
-class RayWorkers:
-    """A worker pool backed by Ray tasks, with the interfaces of the explorer's `Workers` and of a sweep's `Pool`.
+class RayWorkers(Pool):
+    """A worker pool backed by Ray tasks.
 
     Args:
         jobs: how many calls may run at a time. None means one per CPU of the cluster.
-    Attributes:
-        count: the number of shares into which a search splits its seeds at its start.
     """
 
     def __init__(self, tasks: RetryingTasks, jobs: int | None) -> None:
@@ -42,27 +42,25 @@ class RayWorkers:
 
     @property
     def retries(self) -> int:
-        """How many calls were repeated, because their worker or node had failed."""
         return self._tasks.retries
 
-    def begin(self, call: Callable[..., Any], protocol: type[Protocol], *arguments: Any) -> Future[Any]:
-        """Submit ``call(protocol, *arguments)`` as a Ray task. A user-defined protocol class is pickled by value."""
-        return self._tasks.submit(partial(_call_with_protocol, call, dump(protocol, [protocol]), arguments))
+    def submit(self, call: Callable[[], T], timeout: float | None = None) -> Future[T]:
+        """Submit a call as a Ray task. With a timeout, the task runs it in a child process, which it can kill."""
+        result: Future[T] = Future()
 
-    def submit(self, call: Callable[[], Any], timeout: float | None) -> Future[Any]:
-        """Submit a task that runs ``call()`` in a child process, which it kills after ``timeout`` seconds."""
-        return self._tasks.submit(partial(call_isolated, call, timeout=timeout))
+        def unpickle(task: Future[bytes]) -> None:
+            try:
+                result.set_result(load_result(task.result()))
+            except Exception as error:
+                result.set_exception(error)
 
-    def result(self, begun: Future[Any]) -> Any:
-        """Return the result of a task that `begin` or `submit` has started.
+        task = self._tasks.submit(call if timeout is None else partial(call_isolated, call, timeout=timeout))
+        task.add_done_callback(unpickle)
+        return result
 
-        References to the protocol class in the result resolve to the class that was passed to `begin`, not to a copy.
-
-        Raises:
-            RayrdmaError: the task raised this error.
-            EnvironmentProblem: every attempt has lost its worker or its node.
-        """
-        return load_result(begun.result())
+    def loader_of(self, protocol: type[Protocol]) -> ProtocolLoader:
+        """Send a user's class by value. A result that refers to it gets the caller's own class, and not a copy."""
+        return partial(load, dump(protocol, [protocol]))
 
 
 @contextlib.contextmanager
@@ -77,7 +75,3 @@ def workers_on_ray(jobs: int | None, address: str | None) -> Iterator[RayWorkers
     """
     with ray_session(address), contextlib.closing(RetryingTasks()) as tasks:
         yield RayWorkers(tasks, jobs)
-
-
-def _call_with_protocol(call: Callable[..., Any], sent: bytes, arguments: tuple[Any, ...]) -> Any:
-    return call(load(sent), *arguments)

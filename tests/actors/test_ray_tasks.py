@@ -10,10 +10,12 @@ import pytest
 from ray.exceptions import OutOfMemoryError, RayTaskError, WorkerCrashedError
 
 from rayrdma.actors import ray_tasks
+from rayrdma.actors.by_value import dump_result
 from rayrdma.actors.ray_tasks import MAX_FAILED_STARTS, MAX_RUNS, WITHDRAWN, RetryingTasks
 from rayrdma.actors.ray_workers import RayWorkers
 from rayrdma.laboratory.studies.sweep import pools
 from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.protocols import Paxos
 from tests.leftovers import wait_for
 
 TIMEOUT_S = 30
@@ -134,3 +136,17 @@ def test_a_sweep_submits_more_points_when_a_node_joins_although_none_has_finishe
     for attempt in attempts:
         attempt.future().set_result(b"result")
     wait_for(lambda: not thread.is_alive(), "the sweep to end", TIMEOUT_S)
+
+
+def test_a_task_without_a_timeout_returns_the_callers_own_class(ray, tasks):
+    class Own(Paxos):
+        name = "own"
+
+    workers = RayWorkers(tasks, None)
+    returned, failed = workers.submit(workers.loader_of(Own)), workers.submit(print, timeout=1)
+    attempt = ray.next("a")
+    attempt.future().set_result(dump_result(attempt.function()))
+    assert returned.result(TIMEOUT_S) is Own
+    ray.next("a").future().set_exception(RayTaskError("run", "", UsageError("too large")))
+    with pytest.raises(UsageError, match="too large"):
+        failed.result(TIMEOUT_S)

@@ -9,8 +9,8 @@ from ray.experimental.internal_kv import _internal_kv_list
 
 from rayrdma import Sweep
 from rayrdma.actors.ray_tasks import KV_NAMESPACE
+from rayrdma.laboratory.simulator.pools import local_pool
 from rayrdma.laboratory.studies.sweep import api, page
-from rayrdma.laboratory.studies.sweep.pools import local_pool
 from tests.laboratory.studies.sweep import measured, protocols
 
 pytestmark = [pytest.mark.live, pytest.mark.slow, pytest.mark.usefixtures("on_ray")]

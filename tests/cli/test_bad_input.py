@@ -106,7 +106,7 @@ USAGE = [
 EXHAUSTIVE = ("explore", "--strategy", "exhaustive")
 
 OWN = """
-import multiprocessing, os, random, time
+import os, random, time
 from rayrdma import Protocol, Region, everyone
 NUMBER = 7
 class Waiting(Protocol):
@@ -172,7 +172,7 @@ class Hashing(Waiting):
 class Killing(Waiting):
     name = "killing"
     async def propose(self, value):
-        if multiprocessing.parent_process():
+        if os.getpid() != int(os.environ["DRIVER_PID"]):
             os._exit(3)
 class Empty(Protocol):
     name = "empty"
@@ -250,8 +250,9 @@ def test_the_order_of_sets_is_another_one_in_each_process(rayrdma: Command) -> N
     )
 
 
-def test_a_worker_that_dies_is_one_line_and_69(rayrdma: Command) -> None:
-    rayrdma.fails(69, ["a worker died"], "explore", "own.py:Killing", "--jobs", 2, "--budget", 10)
+def test_a_worker_that_dies_is_one_line_and_69(rayrdma: Command, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("DRIVER_PID", str(os.getpid()))
+    rayrdma.fails(69, ["a worker died", "exit code 3"], "explore", "own.py:Killing", "--jobs", 2, "--budget", 10)
 
 
 def test_marks_before_utf8_are_no_part_of_anything(rayrdma: Command, tmp_path: Path) -> None:

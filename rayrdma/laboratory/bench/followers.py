@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import os
+import signal
+import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from multiprocessing import get_context
+from multiprocessing import get_context, parent_process
 from multiprocessing.process import BaseProcess
 from typing import Any
 
-from rayrdma.laboratory.simulator.explore.workers import exit_with_parent
 from rayrdma.model.errors import EnvironmentProblem
 
 REPLICAS = 3
@@ -46,3 +48,16 @@ def all_exited(processes: Sequence[BaseProcess]) -> bool:
 def _run(follow: Callable[..., None], id: int, *arguments: Any) -> None:
     exit_with_parent()
     follow(id, *arguments)
+
+
+def exit_with_parent() -> None:
+    """Make this worker ignore Ctrl-C, which its parent handles, and exit when the parent exits for any reason."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    parent = parent_process()
+    assert parent is not None
+
+    def watch() -> None:
+        parent.join()
+        os._exit(1)
+
+    threading.Thread(target=watch, daemon=True).start()

@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import argparse
 import time
+from concurrent.futures import ProcessPoolExecutor
 from contextlib import closing
+from multiprocessing import get_context
 from pathlib import Path
 
 from rayrdma.framework.node.log_directory import LogDirectory
-from rayrdma.laboratory.bench.followers import REPLICAS
+from rayrdma.laboratory.bench.followers import REPLICAS, exit_with_parent
 from rayrdma.laboratory.bench.log import SteppedReplica, temporary_log_directory
-from rayrdma.laboratory.simulator.explore.workers import local_process_pool
 
 WARM = 0.2
 """So much of the day is over before the memory is looked at for the first time."""
@@ -59,7 +60,7 @@ def day(commands: int) -> list[tuple[int, int]]:
     with (
         temporary_log_directory() as folder,
         closing(SteppedReplica(folder, 0)) as leader,
-        local_process_pool(REPLICAS - 1) as pool,
+        ProcessPoolExecutor(REPLICAS - 1, get_context("forkserver"), exit_with_parent) as pool,
     ):
         scale = Scale(commands)
         leader.open()

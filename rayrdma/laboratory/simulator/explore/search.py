@@ -10,10 +10,12 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from rayrdma.laboratory.links import Links
 from rayrdma.laboratory.simulator.determinism import TraceLines, check_deterministic
+from rayrdma.laboratory.simulator.pools import Pool, ProtocolLoader, local_pool
 from rayrdma.model.errors import NotGivingWay, UsageError
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.shared_state import shared_state_of
@@ -22,7 +24,6 @@ from rayrdma.system.capacity import processors
 from .draw import EXPLORED_FAULT_KINDS, STRATEGIES, Shape, draw, shapes_of
 from .hunt import Finding, Tally, hunt
 from .shrink import end_early, shrink, size
-from .workers import Workers, local_workers
 
 CHUNK_DURATION_S = 0.5
 """The time in seconds that a worker searches before it reports its results."""
@@ -128,7 +129,7 @@ class Search:
         check_jobs(self.jobs)
 
     def run(
-        self, budget: Budget, progress: Progress = lambda tally, seconds: None, workers: Workers | None = None
+        self, budget: Budget, progress: Progress = lambda tally, seconds: None, workers: Pool | None = None
     ) -> Tally:
         """Search until the budget is spent or there are enough findings.
 
@@ -152,14 +153,14 @@ class Search:
                 break
         return total
 
-    def _tallies(self, seeds: range, seconds: float, workers: Workers | None, first: TraceLines) -> Iterator[Tally]:
+    def _tallies(self, seeds: range, seconds: float, workers: Pool | None, first: TraceLines) -> Iterator[Tally]:
         jobs = self.jobs or processors()
         if workers is not None:
             yield from self._search_in_workers(seeds, seconds, workers, first)
         elif jobs == 1:
             yield from self._search_in_process(seeds, seconds)
         else:
-            with local_workers(jobs) as own:
+            with local_pool(jobs) as own:
                 yield from self._search_in_workers(seeds, seconds, own, first)
 
     def _search_in_process(self, seeds: range, seconds: float) -> Iterator[Tally]:
@@ -172,28 +173,28 @@ class Search:
             yield tally
             share = share.after(tally)
 
-    def _search_in_workers(self, seeds: range, seconds: float, workers: Workers, first: TraceLines) -> Iterator[Tally]:
+    def _search_in_workers(self, seeds: range, seconds: float, workers: Pool, first: TraceLines) -> Iterator[Tally]:
         """Split the seeds among the workers, and yield the tally of each chunk as it completes.
 
         The first seed is also run in a worker and compared with ``first``, this process's run of it. A worker iterates
         over sets in a different order, so the comparison exposes protocols that depend on set order.
         """
 
-        # The workers get the protocol in their own way.
+        load = workers.loader_of(self.protocol)
         settings = {name: value for name, value in vars(self).items() if name != "protocol"}
         endless = None
 
         def begin(share: _Share) -> Future[Tally]:
-            return workers.begin(_chunk, self.protocol, settings, share, endless is None)
+            return workers.submit(partial(_chunk, load, settings, share, endless is None))
 
-        worker_run = workers.begin(_first_seed_lines_in_worker, self.protocol, settings)
+        worker_run = workers.submit(partial(_first_seed_lines_in_worker, load, settings))
         shares = [_Share(seeds[job :: workers.count], seconds) for job in range(workers.count)]
         in_flight = {begin(share): share for share in shares if share.seeds}
-        check_deterministic(self.protocol, self.seed, first, workers.result(worker_run))
+        check_deterministic(self.protocol, self.seed, first, worker_run.result())
         while in_flight:
             done, _ = wait(in_flight, return_when=FIRST_COMPLETED)
             for future in done:
-                share, tally = in_flight.pop(future), workers.result(future)
+                share, tally = in_flight.pop(future), future.result()
                 endless = endless or tally.endless
                 yield tally
                 if rest := share.after(tally):
@@ -289,11 +290,11 @@ def _reading_size(finding: Finding) -> tuple[int, ...]:
     return (finding.events, scenario.n, scenario.memories, *size(finding))
 
 
-def _chunk(protocol: type[Protocol], settings: dict[str, Any], share: _Share, seeks_endless: bool) -> Tally:
+def _chunk(load: ProtocolLoader, settings: dict[str, Any], share: _Share, seeks_endless: bool) -> Tally:
     """Search the next chunk of a share, and return the tally. Runs in a worker process."""
-    return Search(protocol, **settings)._hunt(share, seeks_endless)
+    return Search(load(), **settings)._hunt(share, seeks_endless)
 
 
-def _first_seed_lines_in_worker(protocol: type[Protocol], settings: dict[str, Any]) -> TraceLines:
+def _first_seed_lines_in_worker(load: ProtocolLoader, settings: dict[str, Any]) -> TraceLines:
     """Run one seed and return its trace lines, for the determinism check. Runs in a worker process."""
-    return Search(protocol, **settings).first_seed_lines()
+    return Search(load(), **settings).first_seed_lines()

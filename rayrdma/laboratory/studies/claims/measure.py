@@ -16,7 +16,7 @@ import msgspec
 from rayrdma.clusters.nic import NicCache
 from rayrdma.laboratory.inputs.scenario import check_choice
 from rayrdma.laboratory.results.folder import RunFolder
-from rayrdma.laboratory.simulator.explore.workers import local_process_pool
+from rayrdma.laboratory.simulator.pools import local_pool
 from rayrdma.laboratory.studies.tradeoff.sweep import analyse_graph
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.protocols import PROTOCOLS
@@ -151,7 +151,7 @@ def _parts(seeds: range, sizes: Sequence[int], thorough: bool) -> list[Part]:
 @contextmanager
 def _all_cores(parts: Sequence[Part]) -> Iterator[Iterator[tuple[int, list[Any]]]]:
     """Submit all parts to a process pool, and provide an iterator of (part index, results) in order of completion."""
-    with local_process_pool() as pool:
+    with local_pool() as pool:
         begun = {number: [pool.submit(call) for call in part.calls] for number, part in enumerate(parts)}
 
         def whole() -> Iterator[tuple[int, list[Any]]]:

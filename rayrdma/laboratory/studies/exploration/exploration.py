@@ -40,7 +40,7 @@ from rayrdma.laboratory.simulator.explore.hunt import Finding, Tally
 from rayrdma.laboratory.simulator.explore.play import write_play
 from rayrdma.laboratory.simulator.explore.search import Budget, Progress, Search
 from rayrdma.laboratory.simulator.explore.views import LOCK, common_case
-from rayrdma.laboratory.simulator.explore.workers import Workers
+from rayrdma.laboratory.simulator.pools import Pool
 from rayrdma.model.errors import NotWritten, UsageError
 from rayrdma.model.protocol import Protocol
 from rayrdma.system.capacity import processors
@@ -368,7 +368,7 @@ def _first_per_check(tally: Tally, known: Container[str]) -> list[Finding]:
     return list(first.values())
 
 
-def _workers(engine: str, jobs: int | None, address: str | None) -> AbstractContextManager[Workers | None]:
+def _workers(engine: str, jobs: int | None, address: str | None) -> AbstractContextManager[Pool | None]:
     if engine == "sim":
         return nullcontext()
     from rayrdma.actors.ray_workers import workers_on_ray  # import Ray only when it is needed

@@ -18,7 +18,7 @@ from rayrdma.laboratory.results.quantities import seconds
 from rayrdma.laboratory.simulator.explore.draw import Shape
 from rayrdma.laboratory.simulator.explore.hunt import hunt
 from rayrdma.laboratory.simulator.explore.search import CHUNK_DURATION_S, Budget, check_jobs
-from rayrdma.laboratory.simulator.explore.workers import local_process_pool
+from rayrdma.laboratory.simulator.pools import local_pool
 from rayrdma.model.errors import NotGivingWay, UsageError
 from rayrdma.system.capacity import processors
 from rayrdma.terminal import grid
@@ -197,8 +197,8 @@ def _run_sequentially(hunts: Sequence[_Hunt]) -> Iterator[_Hunt]:
 def _run_in_pool(hunts: Sequence[_Hunt], jobs: int) -> Iterator[_Hunt]:
     """Run the searches in a process pool and yield each when it ends. They run in short chunks, so Ctrl-C is quick."""
     waiting = iter(hunts)
-    with local_process_pool(jobs) as pool:
-        in_flight: set[Future[_Hunt]] = {pool.submit(_Hunt.run_chunk, each) for each in islice(waiting, jobs)}
+    with local_pool(jobs) as pool:
+        in_flight: set[Future[_Hunt]] = {pool.submit(each.run_chunk) for each in islice(waiting, jobs)}
         while in_flight:
             done, in_flight = wait(in_flight, return_when=FIRST_COMPLETED)
             for future in done:
@@ -208,7 +208,7 @@ def _run_in_pool(hunts: Sequence[_Hunt], jobs: int) -> Iterator[_Hunt]:
                     yield each
                     each = next(waiting, None)
                 if each is not None:
-                    in_flight.add(pool.submit(_Hunt.run_chunk, each))
+                    in_flight.add(pool.submit(each.run_chunk))
 
 
 def show_score(console: Console, score: Score) -> None:

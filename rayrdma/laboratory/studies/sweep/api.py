@@ -20,6 +20,7 @@ from rayrdma.laboratory.links import Links
 from rayrdma.laboratory.results.folder import local_output_path
 from rayrdma.laboratory.results.quantities import format_count
 from rayrdma.laboratory.results.result import DONE, UNKNOWN, VIOLATED, exit_code_of
+from rayrdma.laboratory.simulator.pools import Pool, local_pool
 from rayrdma.model.errors import EnvironmentProblem, ProtocolError, UsageError, require_integer
 from rayrdma.model.protocol import Protocol
 
@@ -27,7 +28,7 @@ from .curves import group, series_of
 from .faults import Faults
 from .grid import MAX_POINTS, BoundKey, Grid, Job
 from .measure import Measured, check_live, failure_row, find_used_files, measure, measure_live, prove_bound
-from .pools import CallersThread, Countdown, Pool, Progress, local_pool, run_all, widest_pool
+from .pools import CallersThread, Countdown, Progress, run_all, widest_pool
 from .rows import ERROR, INVALID, LOST, NO_GRAPH, PROBLEMS, TIMEOUT, Point, Row, describe_series, split_values
 from .saved import RESULTS, SavedRows
 from .settings import DEFAULT_TIMEOUTS_S, ENGINES, LIVE, Settings, read_duration, read_links
@@ -208,7 +209,6 @@ class Sweep:
 
     def _run_points(self, pending: Sequence[Point], saved: SavedRows, progress: Progress | None) -> int:
         """Run and save the points, and return the number of retries."""
-        end_idle_workers()  # those of an earlier sweep may have imported a file that has been edited since
         if self._grid.settings.engine != LIVE:
             with widest_pool(self._jobs, self._address) as pool:
                 bounds = self._prove_bounds(pool, pending, saved, progress)
@@ -217,6 +217,7 @@ class Sweep:
         from rayrdma.actors.ray_tasks import MAX_RUNS  # imported late: imports Ray
         from rayrdma.system.ray_support.cluster import ray_session
 
+        end_idle_workers()  # those of an earlier sweep may have imported a file that has been edited since
         with ray_session(self._address):
             with local_pool() as pool:
                 bounds = self._prove_bounds(pool, pending, saved, progress)

@@ -1,21 +1,17 @@
-"""Runs many calls, each in a worker process that can be killed: on this host's cores, or in Ray tasks on a cluster."""
+"""Chooses the pool for a sweep, runs its points there, and estimates the time left."""
 
 from __future__ import annotations
 
 import os
 import sys
-import threading
 import time
-import typing
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
-from contextlib import AbstractContextManager, contextmanager
-from functools import partial
+from concurrent.futures import FIRST_COMPLETED, Future, wait
+from contextlib import AbstractContextManager
 from itertools import islice
 from typing import Any, TypeVar
 
-from rayrdma.clusters.isolation import call_isolated
-from rayrdma.system.capacity import processors
+from rayrdma.laboratory.simulator.pools import Pool, local_pool
 
 P = TypeVar("P")
 T = TypeVar("T")
@@ -24,45 +20,7 @@ Progress = Callable[[str, int, int], object]
 POOL_SIZE_POLL_INTERVAL_S = 1.0
 
 
-class Pool(typing.Protocol):
-    """Runs calls in workers."""
-
-    @property
-    def max_in_flight(self) -> int:
-        """The number of calls to keep submitted. On a cluster, it changes as nodes join and leave."""
-
-    @property
-    def retries(self) -> int:
-        """How many calls were repeated, because their worker or node had failed."""
-
-    def submit(self, call: Callable[[], Any], timeout: float | None) -> Future[Any]:
-        """Start a call that can be pickled. Its worker is killed after ``timeout`` seconds."""
-
-    def result(self, begun: Future[Any]) -> Any:
-        """Return the result of a finished call, or raise its exception.
-
-        Raises:
-            TimedOut: the call has reached its timeout.
-            EnvironmentProblem: its worker or its node was lost, on a cluster repeatedly.
-        """
-
-
-class _LocalPool:
-    retries = 0
-
-    def __init__(self, count: int, threads: ThreadPoolExecutor, cancelled: threading.Event) -> None:
-        self.max_in_flight = count
-        self._threads = threads
-        self._cancelled = cancelled
-
-    def submit(self, call: Callable[[], Any], timeout: float | None) -> Future[Any]:
-        return self._threads.submit(call_isolated, call, self._cancelled, timeout)
-
-    def result(self, begun: Future[Any]) -> Any:
-        return begun.result()
-
-
-class CallersThread:
+class CallersThread(Pool):
     """Runs one call at a time, within `submit`. Each call must enforce its timeout itself.
 
     Args:
@@ -70,41 +28,28 @@ class CallersThread:
         max_runs: how often a call may start.
     """
 
-    max_in_flight = 1
-
     def __init__(self, is_lost: Callable[[Any], bool], max_runs: int) -> None:
         self._is_lost, self._max_runs = is_lost, max_runs
-        self.retries = 0
+        self._retries = 0
 
-    def submit(self, call: Callable[[], Any], timeout: float | None) -> Future[Any]:
-        future: Future[Any] = Future()
+    @property
+    def retries(self) -> int:
+        return self._retries
+
+    def submit(self, call: Callable[[], T], timeout: float | None = None) -> Future[T]:
+        future: Future[T] = Future()
         try:
             future.set_result(self._run(call))
         except Exception as error:
             future.set_exception(error)
         return future
 
-    def _run(self, call: Callable[[], Any]) -> Any:
+    def _run(self, call: Callable[[], T]) -> T:
         for _ in range(self._max_runs - 1):
             if not self._is_lost(result := call()):
                 return result
-            self.retries += 1
+            self._retries += 1
         return call()
-
-    def result(self, begun: Future[Any]) -> Any:
-        return begun.result()
-
-
-@contextmanager
-def local_pool(count: int | None = None) -> Iterator[Pool]:
-    """Provide ``count`` workers on this host, by default one per core. On exit, kill those that are still busy."""
-    count = count or processors()
-    cancelled = threading.Event()
-    with ThreadPoolExecutor(count) as threads:
-        try:
-            yield _LocalPool(count, threads, cancelled)
-        finally:
-            cancelled.set()
 
 
 def widest_pool(count: int | None, address: str | None) -> AbstractContextManager[Pool]:
@@ -125,7 +70,7 @@ def run_all(
     A point is submitted only after an earlier one was handled, so a kill loses at most ``pool.max_in_flight`` points.
     """
     waiting = iter(points)
-    in_flight: dict[Future[Any], P] = {}
+    in_flight: dict[Future[T], P] = {}
 
     def fill() -> None:
         for point in islice(waiting, max(0, pool.max_in_flight - len(in_flight))):
@@ -134,7 +79,7 @@ def run_all(
     fill()
     while in_flight:
         for future in wait(in_flight, POOL_SIZE_POLL_INTERVAL_S, FIRST_COMPLETED).done:
-            yield in_flight.pop(future), partial(pool.result, future)
+            yield in_flight.pop(future), future.result
             fill()
         fill()  # nodes may have joined, although no point has finished
 

@@ -34,8 +34,9 @@ from rayrdma.laboratory.experiment import Experiment
 from rayrdma.laboratory.results.folder import RunFolder, local_output_path
 from rayrdma.laboratory.results.plots import encode
 from rayrdma.laboratory.simulator.batch.shard import ASYNCHRONOUS, COMMON, SYNCHRONOUS
+from rayrdma.laboratory.simulator.pools import local_pool
 from rayrdma.laboratory.studies.scale.run import ScaleConfig, run_scale
-from rayrdma.laboratory.studies.sweep.pools import Countdown, Progress, local_pool, run_all
+from rayrdma.laboratory.studies.sweep.pools import Countdown, Progress, run_all
 from rayrdma.laboratory.studies.sweep.table import FolderInUse, Layout, Table, locked_folder
 from rayrdma.model.errors import UsageError
 from rayrdma.model.protocol import Protocol

@@ -12,6 +12,6 @@ def undrawn(monkeypatch):
 @pytest.fixture(autouse=True)
 def without_cluster(monkeypatch):
     """Another test of this process may have left a Ray connected."""
-    from rayrdma.laboratory.studies.sweep.pools import local_pool
+    from rayrdma.laboratory.simulator.pools import local_pool
 
     monkeypatch.setattr("rayrdma.laboratory.studies.sweep.api.widest_pool", lambda count, address: local_pool(count))
