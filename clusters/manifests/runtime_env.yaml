@@ -4,6 +4,7 @@ excludes: [__pycache__]
 pip:
   - blake3>=1
   - cloudpickle>=3
+  - filelock>=3.13
   - greenlet>=3.1
   - lazy-loader>=0.4
   - msgspec>=0.21
