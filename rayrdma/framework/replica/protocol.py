@@ -198,6 +198,7 @@ class ReplicaProtocol(Protocol):
             checked_methods=self.checked_methods,
             end_threads=end_stray_threads,
             is_unlimited=self.spec.shape.state_bytes >= UNLIMITED_BYTES,
+            store=self._store,
         )
         self.replica = Replica(
             process,
@@ -231,6 +232,10 @@ class ReplicaProtocol(Protocol):
         """
         pid = self.socket.pid(client)
         return pid == 0 or (pid is not None and is_process_running(pid))
+
+    def _store(self, slot: int) -> bool:
+        storage, journaler = self.spec.storage, cast(ReplicaProcess, self.process).journaler
+        return journaler is None or storage is None or bool(storage.flush_seconds) or journaler.store(slot, 0)
 
     def _has_third_replica(self) -> bool:
         # The size is only an estimate. It spares most actors the listing of their directory.

@@ -97,6 +97,8 @@ class Host(NamedTuple):
         checked_methods: the methods whose calls are all checked. If there are any, the state machine keeps its history.
         end_threads: takes threads and instances, and ends the threads that keep referring to one of those.
         is_unlimited: whether a stand-alone actor has no ``state_bytes``, so that only its node limits its size.
+        store: has an applied slot stored, without waiting for that. It returns False if a restore could still lose the
+            slot, unless the actor accepts that with ``flush_seconds`` or has no storage.
     """
 
     key: bytes = b"\0"
@@ -118,6 +120,7 @@ class Host(NamedTuple):
     checked_methods: Collection[str] = ()
     end_threads: Callable[[list[Any], Iterable[Any]], StrayThreads] = lambda threads, instances: StrayThreads.NONE
     is_unlimited: bool = False
+    store: Callable[[int], bool] = lambda slot: True
 
 
 class Auditor(TryingFollower):

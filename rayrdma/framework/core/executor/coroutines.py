@@ -52,6 +52,8 @@ ACCEPTED_WORK_FACTOR = 2
 """By what factor accepted work may exceed ``state_bytes``, so that it can finish while new calls are refused."""
 CLEANUP_MARGIN_BYTES = 1 << 16
 """How much the cleanup of cancelled coroutines may add even beyond that. A refusal would undo the cancellation."""
+MIN_STORAGE_POLL_NS, MAX_STORAGE_POLL_NS = 500_000, 100_000_000
+"""The bounds of the pause between two checks whether a tick is stored. It is a quarter of the wait so far."""
 UNREPEATABLE_STEP = "it waits after work that only the leader can do, such as file access outside a @rayrdma.step"
 STATE_ACCEPTED = "the actor's state diverged while the call waited, and was then accepted"
 _RESUMING_COMMANDS = frozenset({TICK, SETTLE, OUTBOX_PREFIX + WITHDRAW})
@@ -80,6 +82,7 @@ class CoroutineExecutor(StandAloneExecutor):
         self._is_own_tick = False  # whether the running command is the planner's
         self._muted: frozenset[int] = frozenset()  # the tasks to mute in the tick that is about to run
         self._awaits_verdicts = False  # whether there are tasks to end before any other command runs
+        self._unstored_slot = self._unstored_since_ns = 0  # of the latest tick with I/O, until that is stored
         self._size_before = self._growth_bytes = 0  # of the latest command that was checked
         self._back_pressure = BackPressure()
         self._on_new_state()
@@ -145,6 +148,12 @@ class CoroutineExecutor(StandAloneExecutor):
     # Ticks
 
     def next_own_command(self) -> tuple[Command | None, float]:
+        # No response waits for a tick. So the next tick does, or a restore would repeat the I/O of many.
+        if self._unstored_slot and not self._host.store(self._unstored_slot):
+            now_ns = self.current_time_ns()
+            pause_ns = (now_ns - self._unstored_since_ns) // 4
+            return None, now_ns + min(max(pause_ns, MIN_STORAGE_POLL_NS), MAX_STORAGE_POLL_NS)
+        self._unstored_slot = 0
         command, due_ns = self._next_tick()
         if command is None or self.planner is None or not self.planner.has_verdicts:
             self._awaits_verdicts = False
@@ -176,9 +185,17 @@ class CoroutineExecutor(StandAloneExecutor):
         finally:
             self._muted, self._is_own_tick = frozenset(), False
         has_passed = moment.seed % POSITIONS_PER_SLOT not in self._replacements
+        if planner is not None and self._must_store_tick():
+            self._unstored_slot, self._unstored_since_ns = self._slot, self.current_time_ns()
         if planner is not None and has_passed and not self.machine.is_uncopyable:
             planner.on_pass(_tick_in(request.arguments))
         return result
+
+    def _must_store_tick(self) -> bool:
+        """Return whether a restore would repeat I/O if it lacked the tick that this leader has just run."""
+        outcome = self._outcomes[-1] if self._outcomes else None
+        is_by_state = outcome is not None and bool(outcome.new_state)  # the hook may not have seen its I/O
+        return self._has_done_io() or is_by_state or self._awaits_verdicts  # a verdict ends a task after refused I/O
 
     def on_refused(self, command: Call, error: BaseException | None) -> None:
         method, arguments, moment = command
