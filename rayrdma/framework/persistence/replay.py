@@ -9,6 +9,7 @@ import logging
 import secrets
 import shlex
 from bisect import bisect_left
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from datetime import datetime, timedelta
@@ -30,7 +31,7 @@ from rayrdma.framework.common.subprocess_call import begin_step
 from rayrdma.framework.core.consensus.entries import LogShape, MemorySet
 from rayrdma.framework.core.consensus.interface import NO_STATE, TICK, Moment
 from rayrdma.framework.core.coroutines.call_table import SENDER
-from rayrdma.framework.core.coroutines.dropping import DroppingMachine
+from rayrdma.framework.core.coroutines.dropping import DroppingMachine, LeaderlessMachine
 from rayrdma.framework.core.coroutines.protocol import Tick
 from rayrdma.framework.core.coroutines.restoring import FramesRefused, RestoringMachine
 from rayrdma.framework.core.coroutines.scheduler import call_record
@@ -120,6 +121,9 @@ def replay(
     warn_unverified(name, replayed)
     if is_check:  # the real actor still has the calls that end below, and will run their cleanup itself
         machine.execution.add_guard()
+    failed_cleanup = Counter[str]()
+    if isinstance(machine, LeaderlessMachine) and not is_check:
+        machine.failed_cleanup = failed_cleanup
     if isinstance(machine, DroppingMachine):
         _drop_coroutines(machine, name, replayed.time)
     new_base_reason = ""
@@ -137,6 +141,9 @@ def replay(
         if not first:
             return replay(shape, stored, name, accept, drops, avoids_tail, keeps_history=True, is_check=is_check)
         logger.warning("%r takes no writes until a call removes a value, because %s", name, problem)
+    for problem, count in failed_cleanup.items():
+        times = f" ({count} times)" if count > 1 else ""
+        logger.warning("%r: a cleanup block has ended early%s, so finish its work by hand: %s", name, times, problem)
     code = read_code(machine.version) if machine.version else snapshot.code
     if other_python:
         _check_only_own_code(machine, first)
@@ -227,7 +234,7 @@ def _initial_machine(modules: BundleImporter, snapshot: Snapshot, name: str, dro
     modules.use(snapshot.code)
     _, first, outbox, coroutines = split_snapshot(snapshot.first)
     # A method's SystemExit is its result, as it was originally. Only code from another Python must end the replay.
-    machine = (AtomicMachine if snapshot.atomic else DroppingMachine if drops else RestoringMachine)(
+    machine = (AtomicMachine if snapshot.atomic else DroppingMachine if drops else LeaderlessMachine)(
         None, lambda: snapshot.python != PYTHON_VERSION, make_class_loader(modules, snapshot.code)
     )
     isolate_if_checking(partial(_import_class, snapshot))

@@ -19,11 +19,12 @@ from rayrdma.framework.core.coroutines.event_loop.tasks import Task
 from rayrdma.framework.core.coroutines.frames.code_index import definitions_in
 from rayrdma.framework.core.coroutines.frames.stand_ins import StandIn, StandIns
 from rayrdma.framework.core.coroutines.image import Image
-from rayrdma.framework.core.coroutines.protocol import Tick
+from rayrdma.framework.core.coroutines.protocol import CallCancelled, Tick
 from rayrdma.framework.core.coroutines.restoring import RestoringMachine, check_attributes
 from rayrdma.framework.core.coroutines.scheduler import Scheduler
 from rayrdma.framework.core.coroutines.validation import can_restart
 from rayrdma.framework.core.serde.awaitables import loading_into
+from rayrdma.framework.core.serde.tracebacks import error_text
 from rayrdma.framework.core.serde.values import dump
 from rayrdma.model.errors import UsageError
 
@@ -32,8 +33,29 @@ MAX_ROUNDS = 16
 """How often the remaining coroutines are ended. Their cleanup may wait again, or create tasks."""
 
 
-class DroppingMachine(RestoringMachine):
-    """A `RestoringMachine` that loads stand-ins for the frames that it would refuse."""
+class LeaderlessMachine(RestoringMachine):
+    """A `RestoringMachine` that may have to end coroutines. Their cleanup then lacks a leader, and so cannot run steps.
+
+    Attributes:
+        failed_cleanup: how often each cleanup has ended early, and why. Nothing is recorded while this is None.
+    """
+
+    failed_cleanup: Counter[str] | None = None
+
+    def run_user_code(self, function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
+        if self.failed_cleanup is None or self.scheduler is None or (task := self.scheduler.loop.current) is None:
+            return super().run_user_code(function, args, kwargs)
+        try:
+            return super().run_user_code(function, args, kwargs)
+        except (StopIteration, CallCancelled):
+            raise
+        except Exception as error:  # the caller of a call is gone, and a restart discards the error of a task
+            self.failed_cleanup[f"{self.scheduler.name(task)} raised {' '.join(error_text(error).split()):.300}"] += 1
+            raise
+
+
+class DroppingMachine(LeaderlessMachine):
+    """A `LeaderlessMachine` that loads stand-ins for the frames that it would refuse."""
 
     _stand_ins: StandIns | None = None
 
@@ -123,6 +145,8 @@ class DroppingMachine(RestoringMachine):
             if not tasks:
                 return
             for task in tasks if number else ():
+                if self.failed_cleanup is not None and number == 1 and task.cancelling():
+                    self.failed_cleanup[f"{scheduler.name(task)} has waited after its cancellation"] += 1
                 # A gather ends only through its callbacks, which may be stand-ins.
                 if not isinstance(awaited := task._fut_waiter, Task | None):  # type: ignore[attr-defined]
                     asyncio.Future.cancel(awaited)
