@@ -146,7 +146,7 @@ class CallLauncher:
         return self._step_workers.cancelled_steps()
 
     def run_finalizers(self, instance: Any, timeout_s: float) -> str:
-        return self._step_thread.run_finalizers(instance, timeout_s)
+        return self._step_thread.run_finalizers(instance, timeout_s, self._supervisor.spec.is_pool)
 
     def close(self) -> None:
         """Cancel the calls that the next leader repeats, and log the results of the others. The replica has stopped."""

@@ -11,18 +11,21 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
-from collections.abc import Callable
+import types
+from collections.abc import Coroutine, Generator
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import Context
 from typing import Any
 
 from rayrdma.framework.core.serde.finalizers import finalizers_of
 from rayrdma.framework.core.serde.values import load_received
+from rayrdma.framework.core.state_machine.execution import Execution
 from rayrdma.framework.outside.step_context import BLOCKED_ACTOR, BlockedActor
 from rayrdma.framework.replica.call_code import CallCode
 from rayrdma.framework.steps.answers import pack_error, pack_result
 from rayrdma.framework.steps.functions import StepFunctions
 from rayrdma.framework.steps.step import Step
+from rayrdma.framework.watch.hook import ProfileHook
 from rayrdma.system.steady_clock import monotonic
 from rayrdma.transports.blobs.blob import NewBlob
 
@@ -47,13 +50,13 @@ class StepThread:
         error = future.exception()
         return future.result() if error is None else pack_error(step.__name__, error)
 
-    def run_finalizers(self, instance: Any, timeout_s: float) -> str:
+    def run_finalizers(self, instance: Any, timeout_s: float, is_pooled: bool) -> str:
         """Run an actor's finalizers as ordinary code, beside its steps' connections. Log and return their failures."""
         failures = []
         deadline = monotonic() + timeout_s
         for name in finalizers_of(type(instance)):
             label = f"{type(instance).__name__}.{name}"
-            future = self._executor.submit(Context().run, self._finalize, getattr(instance, name))
+            future = self._executor.submit(Context().run, self._finalize, instance, name, is_pooled)
             try:
                 error = future.exception(max(0.0, deadline - monotonic()))
             except TimeoutError:
@@ -69,10 +72,21 @@ class StepThread:
         logger.warning("%s", message)
         return message
 
-    def _finalize(self, finalizer: Callable[[], Any]) -> None:
+    def _finalize(self, instance: Any, name: str, is_pooled: bool) -> None:
         BLOCKED_ACTOR.set(self._actor)
-        if inspect.iscoroutine(result := finalizer()):
-            asyncio.run(result)
+        cls, finalizer = type(instance), getattr(instance, name)
+        if not is_pooled:
+            if inspect.iscoroutine(result := finalizer()):
+                asyncio.run(result)
+            return
+        # The other members would see a changed global on this replica only (rule E8 in `executor`).
+        watch = ProfileHook(Execution())
+        try:
+            if inspect.iscoroutine(result := watch.run(cls, finalizer, (), {})):
+                asyncio.run(_await_watched(watch, cls, result))
+        finally:
+            if change := watch.undo_changes():
+                logger.warning("a change by %s.%s was undone, because it changes %s", cls.__name__, name, change)
 
     def close(self) -> None:
         """Let the thread exit."""
@@ -82,3 +96,23 @@ class StepThread:
         BLOCKED_ACTOR.set(self._actor)
         args, kwargs = load_received(arguments)
         return pack_result(step.__name__, self._functions.find(step)(*args, **kwargs), new_blob)
+
+
+async def _await_watched(watch: ProfileHook, cls: type, coroutine: Coroutine[Any, Any, Any]) -> None:
+    """Await a coroutine, and watch each of its steps, but not the event loop."""
+
+    @types.coroutine
+    def steps() -> Generator[Any, Any, None]:
+        error = None
+        while True:
+            try:
+                awaited = watch.run(cls, coroutine.send if error is None else coroutine.throw, (error,), {})
+            except StopIteration:
+                return
+            try:
+                yield awaited
+                error = None
+            except BaseException as thrown:
+                error = thrown
+
+    await steps()
