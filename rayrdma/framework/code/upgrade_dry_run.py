@@ -7,9 +7,12 @@ from functools import partial
 from rayrdma.framework.code.bundle import ClassCode
 from rayrdma.framework.code.importer import BundleImporter, make_class_loader
 from rayrdma.framework.common.subprocess_call import call_in_subprocess
+from rayrdma.framework.core.carry_over.migration_effects import refusing_effects
 from rayrdma.framework.core.consensus.interface import NO_STATE, UPGRADE, Moment
 from rayrdma.framework.core.coroutines.machine import CoroutineMachine
+from rayrdma.framework.core.serde.calls import pack_exception
 from rayrdma.framework.core.serde.values import load
+from rayrdma.model.errors import UsageError
 from rayrdma.version import FORMAT
 
 DRY_RUN_MOMENT = Moment(1, 1, key=b"dry run", format=FORMAT)
@@ -43,7 +46,11 @@ def _run_upgrade(first: ClassCode, arguments: bytes, state: bytes, name: str) ->
     load_version = make_class_loader(BundleImporter(name), first)
     machine = CoroutineMachine(None, load=load_version, version=NO_STATE)
     machine.restore(state)
-    outcome = machine.try_upgrade(arguments, DRY_RUN_MOMENT)
+    try:
+        with refusing_effects():
+            outcome = machine.try_upgrade(arguments, DRY_RUN_MOMENT)
+    except UsageError as error:
+        return pack_exception(error)
     if not isinstance(outcome, int):
         response: bytes = load(outcome)[0][0]
         return response

@@ -11,12 +11,13 @@ from __future__ import annotations
 import pickle
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from itertools import accumulate
 from typing import Any, Protocol, TypeAlias
 
 from msgspec.structs import replace
 
+from rayrdma.framework.core.carry_over.migration_effects import refusing_effects
 from rayrdma.framework.core.consensus.interface import READ_MOMENT, BackgroundCall, CodeUnavailable, Moment
 from rayrdma.framework.core.pools.markers import ExecutionMarkers
 from rayrdma.framework.core.pools.member_record import MemberRecord, PooledClass, pooled_class_key, read_class
@@ -245,7 +246,8 @@ class Member(ExecutionUnit):
         # Check this before the import, because a pool keeps its modules, which would hold the wrong files.
         if not self.execution.is_replay and isinstance(loader := self._loader(), ShippedVersions):
             loader.check_versions(self.pooled.code, read_class(version).code)
-        value = self._convert_state(version, trial=not self.execution.is_replay)
+        with nullcontext() if self.execution.is_replay else refusing_effects():  # a logged upgrade must not fail
+            value = self._convert_state(version, trial=not self.execution.is_replay)
         self._load_version(version)
         self.set_checkpoint(pack_state(value))
         self.pooled, self.record.key = read_class(version), pooled_class_key(version)
