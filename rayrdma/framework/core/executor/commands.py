@@ -139,9 +139,14 @@ def refusal(error: BaseException) -> Replaced:
 
 def refusal_after_io(error: BaseException) -> Replaced:
     """Return the refusal of a call that may have acted outside the actor before it was rolled back."""
+    mention_io(error)
+    return refusal(error)
+
+
+def mention_io(error: BaseException) -> None:
+    """Add to the error of a call that its rollback has left its I/O, which a retry would repeat."""
     reason = str(error).replace(NOT_EXECUTED, "was refused", 1)
     error.args = (f"{reason}; the call was rolled back, except for its I/O",)
-    return refusal(error)
 
 
 def fatal_call_refusal(name: str, reason: str, is_pooled: bool = False) -> Replaced:

@@ -37,6 +37,7 @@ from rayrdma.framework.core.executor.commands import (
     describe_uncopyable,
     fatal_call_error,
     fatal_call_refusal,
+    mention_io,
     refusal,
 )
 from rayrdma.framework.core.executor.deferred_digest import digest_with_cost
@@ -52,7 +53,7 @@ from rayrdma.framework.core.executor.savepoint import Savepoint
 from rayrdma.framework.core.pools.markers import ExecutionMarkers
 from rayrdma.framework.core.pools.member_record import MemberRecord
 from rayrdma.framework.core.pools.member_table import LOAD_MEMBER_TIMEOUT_S, MAX_MEMBER_BYTES
-from rayrdma.framework.core.pools.members import Member, not_in_pool_error
+from rayrdma.framework.core.pools.members import Member, moved_out_error, not_in_pool_error
 from rayrdma.framework.core.pools.pool_machine import (
     CREATE_MEMBER,
     EXPIRE_MEMBER,
@@ -380,6 +381,8 @@ class PoolExecutor(Executor):
     def admit(self, call: tuple[MethodInfo, Actors] | None, command: Call) -> bool:
         method, arguments, moment = command
         pool = self._pool
+        if method == TRANSACTION:
+            self._check_participants(arguments)
         try:
             if call is None:
                 if method == LOCATE_MEMBER:
@@ -405,6 +408,21 @@ class PoolExecutor(Executor):
             raise refusal(EnvironmentProblem(str(error))) from None
         except CodeUnavailable as error:
             raise missing_module_refusal(ImportError(f"the call was not executed, because {error}")) from None
+
+    def _check_participants(self, arguments: bytes) -> None:
+        """Refuse a transaction that names an actor outside the pool, before any of its calls can have an effect.
+
+        That includes the retry of one whose call has hung or crashed the leader, and so has moved its member out.
+        """
+        pool = self._pool
+        for name, actor_id, _, _ in load(arguments)[0][0]:
+            record = pool.records.get(actor_id)
+            if (departure := pool.moved.get(actor_id)) is not None:
+                raise refusal(moved_out_error(name, departure.why))
+            if record is None:
+                raise refusal(not_in_pool_error(name))
+            if record.leaves:
+                raise refusal(moved_out_error(name, record.leaves))
 
     def on_refused(self, command: Call, error: BaseException | None) -> None:
         # A logged refusal names no member, so one whose calls are all refused would expire while it is in use.
@@ -498,6 +516,10 @@ class PoolExecutor(Executor):
             raise error
         if self._checks.must_stop_growing(record.origin, size, self._limit):
             self._pool.markers.mark_suspect(record.origin, TOO_LARGE_REASON)
+
+    def on_refused_commit(self, error: UsageError) -> None:
+        if self._outcomes is not None and self._has_done_io():
+            mention_io(error)
 
     # Reads
 

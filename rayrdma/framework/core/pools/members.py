@@ -70,6 +70,14 @@ def not_in_pool_error(name: str) -> UsageError:
     )
 
 
+def moved_out_error(name: str, why: str) -> UsageError:
+    """Return the error for a transaction with a former member. An earlier attempt may have caused the move."""
+    return UsageError(
+        f"{name!r} is not in the pool of this transaction: it was moved out ({why}); the transaction has changed "
+        "nothing, but if it caused the move, its I/O until then has happened; use rayrdma.send, which reaches any actor"
+    )
+
+
 class Member(ExecutionUnit):
     """A member whose instance is loaded in memory. Its checkpoint is the state in its record.
 
@@ -265,6 +273,9 @@ class TransactionGuard(Protocol):
     def before_commit(self, member: Member, state: bytes) -> None:
         """Check a participant's new pickled state."""
 
+    def on_refused_commit(self, error: UsageError) -> None:
+        """Complete the error of a transaction that a check, or a state that cannot be pickled, has aborted."""
+
 
 class MemberGroup(ABC):
     """A set of members that can take part in the same transaction.
@@ -394,7 +405,9 @@ class MemberGroup(ABC):
             if self.guard is not None:
                 for member, state in zip(self.transaction.values(), states, strict=True):
                     self.guard.before_commit(member, state)
-        except Exception:
+        except Exception as error:
+            if self.guard is not None and isinstance(error, UsageError) and error is not self._abort_error:
+                self.guard.on_refused_commit(error)
             self.roll_back()
             raise
         participants, self.transaction = self.transaction, {}
