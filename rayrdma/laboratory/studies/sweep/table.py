@@ -18,6 +18,7 @@ import filelock
 import msgspec
 
 from rayrdma.model.errors import NotWritten, UsageError
+from rayrdma.system.files import replacing
 
 R = TypeVar("R", bound=msgspec.Struct)
 LOCK = ".sweep-lock"
@@ -55,18 +56,12 @@ def locked_folder(folder: Path) -> Iterator[None]:
 
 def write_file(path: Path, content: bytes) -> None:
     """Write a file atomically and durably, replacing any previous content."""
-    unfinished = path.with_name(f".{path.name}.unfinished")
     with _writing(path):
-        try:
-            path.parent.mkdir(exist_ok=True)
-            with unfinished.open("wb") as file:
-                file.write(content)
-                file.flush()
-                os.fsync(file.fileno())
-            os.replace(unfinished, path)
-        finally:
-            with suppress(OSError):
-                unfinished.unlink()
+        path.parent.mkdir(exist_ok=True)
+        with replacing(path) as draft, draft.open("wb") as file:
+            file.write(content)
+            file.flush()
+            os.fsync(file.fileno())
 
 
 class Layout(Generic[R]):
