@@ -36,7 +36,8 @@ from rayrdma.framework.code.ray_guard import SkippedCall
 from rayrdma.framework.code.shipped_modules import absent_actors, imports_for_actor, running_imports
 from rayrdma.framework.core.consensus.waits import WaitCall
 from rayrdma.framework.core.coroutines.named_calls import id_options
-from rayrdma.framework.core.state_machine.context import forbid_in_method, in_released_command, in_replicated_method
+from rayrdma.framework.core.serde.references import follows
+from rayrdma.framework.core.state_machine.context import forbid_in_method, in_replicated_method
 from rayrdma.framework.core.state_machine.identity import ray_id_of
 from rayrdma.framework.core.state_machine.outbox_records import OutsideCall, Receiver
 from rayrdma.framework.directory.deletion import delete_orphans, delete_unrestored, parents_in
@@ -53,6 +54,7 @@ from rayrdma.framework.directory.lookup import (
 from rayrdma.framework.directory.ray_client import run_in_cluster
 from rayrdma.framework.directory.ray_proxy import hook_ray_kill, publish_proxy, withdraw_proxy
 from rayrdma.framework.directory.recovery import router_for
+from rayrdma.framework.earlier import rules
 from rayrdma.framework.node.shared_credentials import hide_credentials, share_credentials
 from rayrdma.framework.outside.calls import add_call
 from rayrdma.framework.outside.context import outside_method
@@ -134,8 +136,7 @@ class Handle(Generic[T_co]):
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Handle):
             return NotImplemented
-        # Released versions compared handles by identity, and their stored calls must replay as before.
-        return self is other or (self._origin == other._origin and not in_released_command())
+        return self is other or (self._origin == other._origin and follows(rules.EQUAL_HANDLES))
 
     def __hash__(self) -> int:
         return crc32(self._origin.encode())

@@ -24,18 +24,18 @@ from rayrdma.framework.api.call_targets import resolve_call_target
 from rayrdma.framework.api.handle import Method
 from rayrdma.framework.core.serde.digest import digest
 from rayrdma.framework.core.serde.inputs import pack_settled
+from rayrdma.framework.core.serde.references import follows
 from rayrdma.framework.core.serde.values import PICKLE_PREFIX, load
 from rayrdma.framework.core.state_machine.context import (
     MethodContext,
     check_outbox_capacity,
     command_context,
     next_message_name,
-    predates_steps,
 )
 from rayrdma.framework.core.state_machine.outbox_records import ITSELF, Message, Receiver, Timer
 from rayrdma.framework.directory.lookup import NamedMethod
+from rayrdma.framework.earlier import rules
 from rayrdma.framework.earlier.early_pickles import imitating_release
-from rayrdma.framework.earlier.formats import FORMAT_WITH_OUTCOMES
 from rayrdma.framework.outside.handles import DurableMethod, durable_handle
 from rayrdma.framework.outside.task_variables import task_without_credentials
 from rayrdma.lazy_annotations import signature_of
@@ -83,7 +83,7 @@ def send(
     context = _sender_context("send()")
     period = 0 if every is None else _nanoseconds("every", every, MIN_PERIOD_S)
     delay = period if after is None else _nanoseconds("after", after, 0)
-    with imitating_release(predates_steps(context)):
+    with imitating_release(not follows(rules.REGISTERED_SERIALIZERS)):
         receiver, message = _build_message(
             context, *resolve_call_target(method, args, kwargs), _pack_callback(context, then)
         )
@@ -118,8 +118,7 @@ def cancel(name: str) -> bool:
     context = _sender_context("cancel()")
     if not isinstance(name, str):
         raise UsageError(f"cancel() takes the name that send() returned, not {name!r}")
-    # In the first format, `cancel` removed only timers and returned None, and a replay must behave as the original did.
-    if context.moment.format < FORMAT_WITH_OUTCOMES:
+    if not follows(rules.CANCELLED_MESSAGES):
         context.outgoing.append(name)
         return None  # type: ignore[return-value]
     return context.outbox.cancel(name, context.outgoing)

@@ -14,14 +14,14 @@ from types import ModuleType
 from typing import Any, NamedTuple, NoReturn
 
 from rayrdma.framework.code.shipped_modules import deferred_at_import
+from rayrdma.framework.core.serde.references import follows
 from rayrdma.framework.core.state_machine.context import (
     current_context,
     forbid_in_method,
     in_replicated_method,
-    may_call_outside,
-    predates_steps,
 )
 from rayrdma.framework.determinism.patches import Patch, PatchGroup, replace_attribute
+from rayrdma.framework.earlier import rules
 from rayrdma.framework.outside.context import begin_effect, outside_method
 from rayrdma.framework.outside.step_context import IN_STEPS, blocked_actor
 from rayrdma.model.errors import UsageError
@@ -93,7 +93,7 @@ def _as_effect(path: str, real: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(real)
     def call(*args: Any, **kwargs: Any) -> Any:
         machine: Any = current_context(None)
-        if machine is None or not may_call_outside(machine):
+        if machine is None or not follows(rules.OUTSIDE_CALLS):
             return real(*args, **kwargs)
         begin_effect(machine, f"calls Ray's {real.__qualname__}")
         return outside_method(real, *args, **kwargs)
@@ -134,7 +134,7 @@ def _dataset_patches(module: ModuleType) -> Iterator[Patch]:
 
     @wraps(real)
     def execute(*args: Any, **kwargs: Any) -> Any:
-        if in_replicated_method() and not predates_steps(current_context()):
+        if in_replicated_method() and follows(rules.REFUSED_DATASETS):
             raise UsageError(
                 "a replicated method cannot execute a Ray Dataset, which calls Ray from threads of its own; pass it to "
                 "a @rayrdma.step or a task"

@@ -20,7 +20,7 @@ from rayrdma.framework.core.state_machine.step_inputs import InputCursor
 from rayrdma.framework.determinism.callers import PER_PROCESS_WORK, CallerRule
 from rayrdma.framework.determinism.in_place import find_builtin, redirect
 from rayrdma.framework.determinism.patches import Patch, replace_attribute
-from rayrdma.framework.earlier.formats import FORMAT_WITH_READINGS
+from rayrdma.framework.earlier import rules
 from rayrdma.model.source_location import is_library_file
 from rayrdma.process_state import per_process
 
@@ -33,7 +33,7 @@ READ_VARIABLES: set[str] = per_process(set)
 
 def _is_logged(context: MethodContext) -> bool:
     moment = context.moment
-    return moment is not READ_MOMENT and moment.format >= FORMAT_WITH_READINGS and _CALLERS.is_method_calling()
+    return moment is not READ_MOMENT and rules.LOGGED_READINGS.holds_for(moment.format) and _CALLERS.is_method_calling()
 
 
 def _asking_frame(frame: FrameType) -> FrameType:

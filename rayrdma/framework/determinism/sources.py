@@ -13,7 +13,7 @@ from typing import Any
 from rayrdma.framework.core.consensus.interface import READ_MOMENT, Moment
 from rayrdma.framework.core.state_machine.context import MethodContext
 from rayrdma.framework.determinism.callers import PER_PROCESS_WORK, CallerRule
-from rayrdma.framework.earlier.formats import FORMAT_WITH_OUTCOMES
+from rayrdma.framework.earlier import rules
 
 KEY_BYTES = 32
 RANDOM_CALLERS = CallerRule((*PER_PROCESS_WORK, "tempfile"))
@@ -67,5 +67,5 @@ def has_logged_sources(context: MethodContext) -> bool:
 
 
 def has_own_sources(context: MethodContext) -> bool:
-    """Return whether a call has its own clock and generators. The first format's commands use the real ones."""
-    return context.moment.format >= FORMAT_WITH_OUTCOMES
+    """Return whether a call has its own clock and generators."""
+    return rules.LOGGED_SOURCES.holds_for(context.moment.format)

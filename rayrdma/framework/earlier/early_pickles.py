@@ -33,11 +33,11 @@ _process = per_process(lambda: SimpleNamespace(imitates_release=False))
 _IMITATES_RELEASE = ContextVar("whether values are pickled and hashed as in release 0.3.0", default=False)
 
 
-def imitate(early_pickles: tuple[str, ...] | None, predates_steps: bool = False) -> None:
+def imitate(early_pickles: tuple[str, ...] | None, ignores_serializers: bool = False) -> None:
     """Compute this process's digests as a Python with these `EARLY_PICKLES` does, and optionally as release 0.3.0."""
     global _imitated
     _imitated = None if early_pickles == EARLY_PICKLES else early_pickles
-    _process.imitates_release = predates_steps
+    _process.imitates_release = ignores_serializers
 
 
 @contextmanager

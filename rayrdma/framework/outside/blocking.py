@@ -15,10 +15,10 @@ from rayrdma.framework.core.consensus.interface import READ_MOMENT
 from rayrdma.framework.core.serde.calls import error_in
 from rayrdma.framework.core.serde.references import Reference
 from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
-from rayrdma.framework.core.state_machine.context import predates_steps
 from rayrdma.framework.core.state_machine.execution import Launcher
 from rayrdma.framework.core.state_machine.outbox_records import Cancellation, OutsideCall, Settlement, Withdrawal
 from rayrdma.framework.determinism.clock import advance_clock
+from rayrdma.framework.earlier import rules
 from rayrdma.framework.outside.answers import fetch_answer
 from rayrdma.framework.outside.context import begin_effect, outside_method, running_machine
 from rayrdma.model.errors import UsageError
@@ -134,7 +134,7 @@ def _refusal(machine: ActorMachine, pending: list[Any]) -> str:
 
 
 def _cannot_block(machine: ActorMachine, ref: Reference) -> str:
-    if predates_steps(machine):
+    if not rules.STEP_ADVICE.holds_for(machine.moment.format):
         return (
             f"a method cannot block for {ref.target}, which needs the result of a replicated actor; await it in an "
             "async method, or put both actors in one pool and call it directly"

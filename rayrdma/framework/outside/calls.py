@@ -12,17 +12,16 @@ import ray
 
 from rayrdma.framework.core.serde.inputs import FailedInput, dump_result, pack_with_inputs
 from rayrdma.framework.core.serde.pickling import Reduced, dumps
-from rayrdma.framework.core.serde.references import UNMADE_CALL
+from rayrdma.framework.core.serde.references import UNMADE_CALL, follows
 from rayrdma.framework.core.serde.result_digest import result_digest
 from rayrdma.framework.core.serde.values import PICKLE_PREFIXES
 from rayrdma.framework.core.state_machine.context import (
     check_outbox_capacity,
-    current_context,
     next_message_name,
-    predates_steps,
 )
 from rayrdma.framework.core.state_machine.outbox import MAX_DELIVERY_BYTES
 from rayrdma.framework.core.state_machine.outbox_records import OutsideCall, Receiver, Withdrawal
+from rayrdma.framework.earlier import rules
 from rayrdma.framework.earlier.early_pickles import imitating_release
 from rayrdma.framework.outside.blocking import waits_of
 from rayrdma.framework.outside.context import running_machine, writing_machine
@@ -77,7 +76,7 @@ def checksum_of(value: Any, packed: bytes) -> int:
     if packed[:1] not in PICKLE_PREFIXES:
         return crc32(packed)
     # This fails if only cloudpickle can traverse the value.
-    with imitating_release(predates_steps(current_context())), suppress(Exception):
+    with imitating_release(not follows(rules.REGISTERED_SERIALIZERS)), suppress(Exception):
         return result_digest(value) & 0xFFFF_FFFF
     return 0
 

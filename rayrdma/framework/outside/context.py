@@ -7,15 +7,15 @@ from contextvars import Context, ContextVar
 from typing import Any, TypeVar, cast
 
 from rayrdma.framework.core.consensus.interface import READ_MOMENT
-from rayrdma.framework.core.serde.references import RECEIVER
+from rayrdma.framework.core.serde.references import RECEIVER, follows
 from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
 from rayrdma.framework.core.state_machine.context import (
     command_context,
     current_context,
     forbidden_call_error,
     in_replicated_method,
-    may_call_outside,
 )
+from rayrdma.framework.earlier import rules
 from rayrdma.model.errors import UsageError
 
 T = TypeVar("T")
@@ -25,7 +25,7 @@ IN_METHODS_THREAD = ContextVar("the thread was started by a replicated method", 
 def running_machine(what: str = "Ray") -> ActorMachine:
     """Return the state machine of the method that calls ``what``."""
     machine = cast(ActorMachine, current_context())
-    if not may_call_outside(machine):
+    if not follows(rules.OUTSIDE_CALLS):
         raise forbidden_call_error(machine, what)
     if IN_METHODS_THREAD.get():
         raise UsageError(f"a thread that a replicated method has started cannot call {what}; call it in the method")

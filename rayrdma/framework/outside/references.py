@@ -16,10 +16,10 @@ import ray
 from rayrdma.framework.common.fork_hooks import forks
 from rayrdma.framework.core.coroutines.event_loop.loop import ReplicatedLoop
 from rayrdma.framework.core.serde.calls import error_in, unpack
-from rayrdma.framework.core.serde.references import INPUTS, PENDING, RAY_REDUCERS, SET_ASIDE, Reference
+from rayrdma.framework.core.serde.references import INPUTS, PENDING, RAY_REDUCERS, SET_ASIDE, Reference, follows
 from rayrdma.framework.core.state_machine.context import current_context, in_replicated_method
 from rayrdma.framework.core.state_machine.outbox_records import LostWaiter, names_step
-from rayrdma.framework.earlier.formats import FORMAT_WITH_STEPS
+from rayrdma.framework.earlier import rules
 from rayrdma.framework.outside import blocking
 from rayrdma.framework.outside.aliases import alias_of, forwarded
 from rayrdma.framework.outside.answers import NotReady, as_task_error, fetch_answer, put_answer, value_of
@@ -177,8 +177,7 @@ def on_end_of_wait(future: Any) -> None:
     """Record that the wait for a step was cancelled, if it was (rule S5). Stored frames name this function."""
     ref = future.object_ref
     context = current_context()
-    # The record would change the names of the later calls in a command that a release has logged.
-    if future.cancelled() and not ref.answer and context.moment.format > FORMAT_WITH_STEPS:
+    if future.cancelled() and not ref.answer and follows(rules.LOST_WAITERS):
         context.outgoing.append(LostWaiter(ref.name))
 
 

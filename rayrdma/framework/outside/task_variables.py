@@ -18,9 +18,9 @@ from ray.actor import ActorClass
 from ray.remote_function import RemoteFunction
 
 from rayrdma.framework.core.serde.definitions import shipped_parts
-from rayrdma.framework.core.serde.enum_members import replays_a_release
 from rayrdma.framework.core.serde.pickling import Reduced
-from rayrdma.framework.core.serde.references import TASK_CHECKS
+from rayrdma.framework.core.serde.references import TASK_CHECKS, follows
+from rayrdma.framework.earlier import rules
 from rayrdma.framework.outside.context import outside_method
 from rayrdma.framework.outside.error_secrets import declared_variables, private_values, secrets_in
 from rayrdma.model.errors import EnvironmentProblem, UsageError
@@ -38,7 +38,7 @@ def without_credentials(options: dict[str, Any]) -> dict[str, Any]:
     if not (variables := _variables_in(options)):
         return options
     # What the user's code has read does not count here, because that differs between the replicas.
-    names = () if replays_a_release() else declared_variables()
+    names = declared_variables() if follows(rules.HIDDEN_DECLARED_VARIABLES) else ()
     secrets = outside_method(lambda: _secret_variables(private_values(names).items()))
     hidden = {name: _hidden(value, secrets) for name, value in variables.items()}
     if hidden == variables:

@@ -35,6 +35,7 @@ from rayrdma.framework.core.pools.pool_machine import EMPTY_POOL_SNAPSHOT, Pool
 from rayrdma.framework.core.serde.refusals import tolerating_resources
 from rayrdma.framework.core.state_machine.outcomes import ReplayDiffers, replay_remedy
 from rayrdma.framework.core.state_machine.snapshot_format import join_snapshot
+from rayrdma.framework.earlier import rules
 from rayrdma.framework.earlier.formats import LaterFormat
 from rayrdma.framework.persistence.isolation import as_check, isolate_if_checking
 from rayrdma.framework.persistence.pool_listing import list_members
@@ -256,7 +257,7 @@ def replay_pool(
             with suppress(CodeUnavailable):  # skip an actor that cannot be loaded; calls to it will report why
                 if (member := pool.load_member(actor_id)) is not None:
                     pool.pack(member)
-        if read_snapshot(stored.state).predates_names():
+        if not read_snapshot(stored.state).follows(rules.PICKLES_BY_NAME):
             _pickle_primitives_again(pool)
     return Snapshot(POOL_KIND, NO_CODE, pool.snapshot(), b"", replayed.time, origin=read_snapshot(stored.state).origin)
 

@@ -18,10 +18,11 @@ from contextlib import suppress
 import msgspec
 
 from rayrdma.framework.code.bundle import ClassCode
-from rayrdma.framework.core.serde.enum_members import FORMAT_WITH_NAMES
 from rayrdma.framework.core.serde.refusals import stop_tolerating
+from rayrdma.framework.earlier import rules
 from rayrdma.framework.earlier.early_pickles import EARLY_PICKLES, imitate
-from rayrdma.framework.earlier.formats import FORMAT_WITH_STEPS, UNNUMBERED, check_format, snapshot_format
+from rayrdma.framework.earlier.formats import UNNUMBERED, check_format, snapshot_format
+from rayrdma.framework.earlier.rules import Rule
 from rayrdma.framework.spec.actor_spec import OwnedElsewhere
 from rayrdma.framework.spec.job_environment import JobEnvironment
 from rayrdma.framework.spec.settings import Settings
@@ -120,13 +121,13 @@ class Snapshot(Record, frozen=True):
 
     def imitate_writer(self) -> None:
         """Make this process compute pickles and digests as the one did that wrote the snapshot."""
-        imitate(self.early_pickles, predates_steps=snapshot_format(self.format, self.early_pickles) < FORMAT_WITH_STEPS)
-        if not self.predates_names():
+        imitate(self.early_pickles, ignores_serializers=not self.follows(rules.REGISTERED_SERIALIZERS))
+        if self.follows(rules.COMPLETE_COPIES):
             stop_tolerating()
 
-    def predates_names(self) -> bool:
-        """Return whether a release up to 0.5.0 has written this snapshot."""
-        return snapshot_format(self.format, self.early_pickles) < FORMAT_WITH_NAMES
+    def follows(self, rule: Rule) -> bool:
+        """Return whether a rule held in the release that has written this snapshot."""
+        return rule.holds_for(snapshot_format(self.format, self.early_pickles))
 
     def replays_differently(self) -> bool:
         """Return whether a replay of the stored calls must imitate the Python that has executed them."""

@@ -7,7 +7,7 @@ import ray
 
 import rayrdma
 from rayrdma import cancel_call, list_calls
-from rayrdma.framework.core.coroutines import scheduler
+from rayrdma.framework.earlier import rules
 from rayrdma.version import FORMAT
 
 pytestmark = pytest.mark.world
@@ -130,7 +130,7 @@ def test_a_call_with_an_id_is_cancelled_with_the_last_call_that_waits_for_it(sim
 
 @pytest.mark.slow
 def test_a_stored_cancellation_of_an_earlier_format_still_spares_a_call_with_an_id(simulated_cluster, monkeypatch):
-    monkeypatch.setattr(scheduler, "FORMAT_WITH_NAMED_CALLS_IN_TREES", FORMAT + 1)
+    monkeypatch.setattr(rules.CANCELLED_NAMED_CALLS, "since", FORMAT + 1)
     first, *others = create_chain(2)
     first.forward_with_id.options(call_id="root").remote(others)
     simulated_cluster.advance(1)

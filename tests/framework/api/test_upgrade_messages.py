@@ -88,8 +88,8 @@ from tests.framework.core import pool_members
 
 as_script = sys.argv[1] == "script"
 if sys.argv[1] == "released":  # its messages hold a module's members by value
-    from rayrdma.framework.core.serde import enum_members
-    enum_members.FORMAT_WITH_NAMES = 1000
+    from rayrdma.framework.earlier import rules
+    rules.PICKLES_BY_NAME.since = 1000
 
 def deployed(name, old="$^", new=""):
     kinds, shop = (re.sub(old, new, text) for text in (KINDS, SHOP))

@@ -16,6 +16,7 @@ from rayrdma.framework.core.coroutines.image import Image, record_loop, with_ori
 from rayrdma.framework.core.serde.awaitables import user_variables
 from rayrdma.framework.core.serde.state import dump_with_code
 from rayrdma.framework.core.state_machine.snapshot_format import join_snapshot
+from rayrdma.framework.earlier.rules import Rule
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
 
@@ -39,12 +40,8 @@ class ConstructionLoop(ReplicatedLoop):
         """Return the time of the loop."""
         return self._clock_ns()
 
-    def predates_steps(self) -> bool:
-        """Return False, because a constructor is never replayed."""
-        return False
-
-    def sees_executor_calls(self) -> bool:
-        """Return True, for the same reason."""
+    def follows(self, rule: Rule) -> bool:
+        """Return True, because a constructor is never replayed."""
         return True
 
     def call_soon(self, callback: Any, *args: Any, context: Any = None) -> Any:

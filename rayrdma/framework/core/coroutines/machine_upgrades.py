@@ -52,7 +52,7 @@ from rayrdma.framework.core.state_machine.outbox import Outbox
 from rayrdma.framework.core.state_machine.outbox_upgrade import check_pending_messages
 from rayrdma.framework.core.state_machine.reference_table import pending_references
 from rayrdma.framework.core.state_machine.upgrade import check_sent_nothing, convert_state
-from rayrdma.framework.earlier.formats import FORMAT_WITH_FITTING
+from rayrdma.framework.earlier import rules
 from rayrdma.model.errors import UsageError
 from rayrdma.transports.blobs.pickles import join_pickle
 
@@ -130,7 +130,7 @@ class UpgradeLayer(BaseLayer):
         copy.execution.new_blob = self.execution.new_blob
         loop = copy._prepare_loop(Image(record_frames(self.scheduler)))
         try:
-            fits = self.moment.format >= FORMAT_WITH_FITTING
+            fits = rules.FITTED_UPGRADES.holds_for(self.moment.format)
             conversion = Conversion(self.value, self.scheduler, options, load_old, load_new, loop, fits)
             check_sent_nothing(self)
             if trial:

@@ -27,9 +27,10 @@ from rayrdma.framework.core.consensus.interface import CALL_ID, KEEP_SECONDS
 from rayrdma.framework.core.consensus.invariants import InvariantBroken
 from rayrdma.framework.core.serde.calls import unpack
 from rayrdma.framework.core.serde.digest import decompose_part, digest
-from rayrdma.framework.core.serde.enum_members import replays_a_release, split_flags
+from rayrdma.framework.core.serde.enum_members import split_flags
 from rayrdma.framework.core.serde.records import chosen_fields
-from rayrdma.framework.core.serde.references import Reference
+from rayrdma.framework.core.serde.references import Reference, follows
+from rayrdma.framework.earlier import rules
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import Record
 
@@ -173,7 +174,7 @@ def fingerprints(args: Any, kwargs: dict[str, Any]) -> Iterator[int]:
     The one that follows is what rayrdma up to 0.5.0 has stored, which depends on the release of the user's classes.
     """
     try:
-        if not replays_a_release():
+        if follows(rules.PICKLES_BY_NAME):
             yield digest([[*args], kwargs], _open_by_meaning)
         yield digest([[*args], kwargs], _open_argument)
     except Exception as error:

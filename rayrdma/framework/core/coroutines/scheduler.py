@@ -54,16 +54,12 @@ from rayrdma.framework.core.serde.tracebacks import (
 )
 from rayrdma.framework.core.serde.values import dump
 from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
-from rayrdma.framework.core.state_machine.context import enter_context, next_message_name, predates_steps
+from rayrdma.framework.core.state_machine.context import enter_context, next_message_name
 from rayrdma.framework.core.state_machine.interruption import find_interruption
 from rayrdma.framework.core.state_machine.methods import async_method
 from rayrdma.framework.core.state_machine.outbox_records import REPLY, Message, Receiver, Timer
-from rayrdma.framework.earlier.formats import (
-    FORMAT_WITH_CANCEL_TREES,
-    FORMAT_WITH_EXECUTOR_CALLS,
-    FORMAT_WITH_NAMED_CALLS_IN_TREES,
-    FORMAT_WITH_QUEUE_LIMIT,
-)
+from rayrdma.framework.earlier import rules
+from rayrdma.framework.earlier.rules import Rule
 from rayrdma.model.errors import UsageError
 
 READING_NS = 250
@@ -153,7 +149,7 @@ class Scheduler:
             added: 1 if the call has yet to start, and so is not counted anywhere; otherwise 0.
         """
         count = len(self.calls) + added
-        if self._machine.moment.format >= FORMAT_WITH_QUEUE_LIMIT:  # a release has had one limit for both kinds
+        if self.follows(rules.QUEUE_LIMIT):
             if is_queued:
                 return QUEUE_IS_FULL if len(self.queue_of(self.group_of(method))) + added > MAX_QUEUED_CALLS else ""
             count -= sum(len(self.queue_of(group)) for group in self.loop.semaphores)
@@ -263,13 +259,13 @@ class Scheduler:
         else:
             self.finished += 1
             self.table.add_result(ticket, result)
-            if failure is not None and not self.predates_steps():  # a release has not logged who fetched what
+            if failure is not None and self.follows(rules.LOGGED_FETCHES):
                 self.table.unfetched[ticket] = failure
 
     def withdraw(self, sender: Receiver, name: str, is_recursive: bool) -> None:
         """Cancel the suspended call that another actor knows by this name. The last argument is as in `Withdrawal`."""
         tickets = [ticket for ticket, reply in self.table.replies.items() if reply == (sender, name)]
-        if is_recursive and self._machine.moment.format >= FORMAT_WITH_NAMED_CALLS_IN_TREES:
+        if is_recursive and self.follows(rules.CANCELLED_NAMED_CALLS):
             tickets += self._followed_only_by(tickets)
         self.drop_deferred(tickets, "its caller has cancelled it")
         for task in _found(self.calls, tickets):
@@ -294,7 +290,7 @@ class Scheduler:
     def cancel_tree(self, task: Task) -> None:
         """Cancel a task on an operator's request, with all that it awaits in this actor and in others."""
         machine = self._machine
-        is_whole = machine.moment.format >= FORMAT_WITH_CANCEL_TREES
+        is_whole = self.follows(rules.WHOLE_CANCELLATIONS)
         # A withdrawal is executed like an ordinary method, for which the loop is already running.
         with self.loop.running(self) if self.loop.host is None else nullcontext():
             abort = partial(self.abort, reason=ON_REQUEST)
@@ -476,13 +472,9 @@ class Scheduler:
             execution.clock_ns = now_ns + READING_NS
         return now_ns
 
-    def predates_steps(self) -> bool:
-        """Return whether a release without steps has logged the running command."""
-        return predates_steps(self._machine)
-
-    def sees_executor_calls(self) -> bool:
-        """Return whether a function such as ``time.sleep`` counts as the method's call if an executor makes it."""
-        return self._machine.moment.format >= FORMAT_WITH_EXECUTOR_CALLS
+    def follows(self, rule: Rule) -> bool:
+        """Return whether a rule holds for the running command."""
+        return rule.holds_for(self._machine.moment.format)
 
     def mark_beginning(self, task: Task) -> Moment:
         """Record that a task starts now, and return the moment with which it would be run again."""
@@ -560,7 +552,7 @@ class Scheduler:
             self.table.restarts.remove(task.number)
             if is_error and not is_awaited(task):
                 self.table.add_failure(self._failure(task, "raised", outcome))
-            if is_error and frees_frames and not self.predates_steps():
+            if is_error and frees_frames and self.follows(rules.KEPT_TRACEBACKS):
                 vars(outcome)[KEPT_TRACEBACK] = format_traceback(outcome)
             return frees_frames
         record = task.origin.record

@@ -37,7 +37,7 @@ from rayrdma.framework.core.state_machine.execution import Execution
 from rayrdma.framework.core.state_machine.outcomes import first_error
 from rayrdma.framework.core.state_machine.step_inputs import weight_of
 from rayrdma.framework.core.state_machine.verifier import Difference, Replayed, Verifier
-from rayrdma.framework.earlier.formats import FORMAT_WITH_CALLS, FORMAT_WITH_OUTCOMES
+from rayrdma.framework.earlier import rules
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import Record
 
@@ -179,7 +179,7 @@ class Follower(Sessions, ABC):
     def apply(self, slot: int, batch: Batch) -> list[Any]:
         """Replay a batch that another process has executed or that needs no verification."""
         self._slot = slot
-        self._expected = iter(batch.outcomes) if batch.outcomes or self.format >= FORMAT_WITH_OUTCOMES else None
+        self._expected = iter(batch.outcomes) if batch.outcomes or rules.OUTCOMES.holds_for(self.format) else None
         self._execution.is_replay = True
         try:
             return Sessions.apply(self, slot, batch)
@@ -355,7 +355,7 @@ class Follower(Sessions, ABC):
         actor = audit.actor_id
         self.verifier.begin_digest(actor, self._slot)
         if audit.wants == COMPARE or not self._begin_background_digest(audit, measures_size=False):
-            with old_array_digests() if self.format < FORMAT_WITH_CALLS else nullcontext():
+            with nullcontext() if rules.WHOLE_DIGESTS.holds_for(self.format) else old_array_digests():
                 own = self.audit_digest(actor)
             self._deferred_digest = DeferredDigest(own, audit, self._slot, self.verifier.differences.get(actor))
 

@@ -15,9 +15,9 @@ from typing import Any
 from msgspec.structs import replace
 
 from rayrdma.framework.core.serde.array_arguments import ARGUMENT_REDUCERS
-from rayrdma.framework.core.serde.enum_members import replays_a_release
 from rayrdma.framework.core.serde.payloads import mentions, ranges_without_payloads
 from rayrdma.framework.core.serde.records import repacking
+from rayrdma.framework.core.serde.references import follows
 from rayrdma.framework.core.serde.script_classes import Misfit
 from rayrdma.framework.core.serde.tracebacks import attach_traceback, error_text, format_traceback, shortened
 from rayrdma.framework.core.serde.values import (
@@ -29,6 +29,7 @@ from rayrdma.framework.core.serde.values import (
     load_own,
     load_received,
 )
+from rayrdma.framework.earlier import rules
 from rayrdma.framework.earlier.added_fields import hashed_without
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError, UsageError
 from rayrdma.model.regions import ENCODE, Record
@@ -178,7 +179,7 @@ def with_names(answer: bytes) -> bytes:
 
     The classes of the actor that has produced it must be in use.
     """
-    if not may_import(answer) or _has_names(answer) or replays_a_release():
+    if not may_import(answer) or _has_names(answer) or not follows(rules.PICKLES_BY_NAME):
         return answer
     with suppress(Exception):  # the caller may have a class that this process lacks
         value = load_own(answer)

@@ -13,7 +13,7 @@ from operator import or_
 from typing import Any
 
 from rayrdma.framework.core.serde.definitions import is_importable
-from rayrdma.framework.core.serde.references import RUNNING_METHOD
+from rayrdma.framework.core.serde.references import follows
 from rayrdma.framework.core.serde.script_classes import (
     assign_id,
     find_member,
@@ -21,15 +21,13 @@ from rayrdma.framework.core.serde.script_classes import (
     members_with_aliases,
     reduce_by_name,
 )
-
-FORMAT_WITH_NAMES = 8
-"""Release 0.6.0. An earlier command must pickle by value again, because its replay compares the bytes of its result."""
+from rayrdma.framework.earlier import rules
 
 
 def reduce_module_member(member: Enum) -> Any:
     """Reduce a member of an Enum in one of the user's modules to its name. Return NotImplemented for any other."""
     cls = type(member)
-    if not _is_users(cls) or replays_a_release():
+    if not _is_users(cls) or not follows(rules.PICKLES_BY_NAME):
         return NotImplemented
     if combination := split_flags(member):
         return join_flags, (cls, *combination)
@@ -44,7 +42,7 @@ def reduce_member(member: Enum) -> Any:
     assign_id(cls)
     if not has_stable_id(cls):  # upgrades that a release has stored must replay as they ran
         return NotImplemented
-    return reduce_by_name(member) if replays_a_release() else reduce_by_meaning(member)
+    return reduce_by_meaning(member) if follows(rules.PICKLES_BY_NAME) else reduce_by_name(member)
 
 
 def reduce_by_meaning(member: Enum) -> Any:
@@ -88,12 +86,6 @@ def convert_member(member: Enum, cls: Any) -> Any:
     if function is find_member:
         return find_member(cls, *arguments[1:])
     return reduce(or_, [convert_member(flag, cls) for flag in arguments[1]])
-
-
-def replays_a_release() -> bool:
-    """Return whether this thread replays a command that a release before 0.6.0 has stored."""
-    context = RUNNING_METHOD.get(None)
-    return context is not None and context.moment.format < FORMAT_WITH_NAMES
 
 
 @lru_cache(maxsize=1024)

@@ -37,12 +37,12 @@ from rayrdma.framework.core.serde.declared import (
     values_of,
 )
 from rayrdma.framework.core.serde.digest import HEAP_TYPE_FLAG, PICKLE_HOOKS, cached_property_names, digest
-from rayrdma.framework.core.serde.enum_members import replays_a_release
 from rayrdma.framework.core.serde.factories import check_repeatable
-from rayrdma.framework.core.serde.references import IS_NEW_CALL, RECEIVER, RUNNING_METHOD
+from rayrdma.framework.core.serde.references import IS_NEW_CALL, RECEIVER, RUNNING_METHOD, follows
 from rayrdma.framework.core.serde.registered import has_serializer
 from rayrdma.framework.core.serde.script_classes import UPDATE_RECEIVER, Misfit, positional_fields
 from rayrdma.framework.core.serde.structs import has_post_init, new_struct
+from rayrdma.framework.earlier import rules
 from rayrdma.transports.blobs.pickles import Unpickler
 
 Names: TypeAlias = tuple[str, ...]
@@ -58,7 +58,7 @@ def reduce_record(part: Any) -> Any:
     cls: type = type(part)
     reducer = record_reducer(cls)
     # A reducer can be registered at any time, so that is not cached.
-    if reducer is None or cls in copyreg.dispatch_table or replays_a_release():
+    if reducer is None or cls in copyreg.dispatch_table or not follows(rules.PICKLES_BY_NAME):
         return NotImplemented
     return reducer(part)
 
@@ -132,7 +132,7 @@ def _reduce_model(numbers: tuple[Any, ...], part: Any) -> Any:
 def reduce_sent_model(part: Any) -> Any:
     """Reduce a pydantic model so that the receiver does not fill in a field that it lacks on purpose."""
     cls: Any = type(part)
-    if cls.__pydantic_fields__.keys() <= vars(part).keys() or _is_repacking.get() or replays_a_release():
+    if cls.__pydantic_fields__.keys() <= vars(part).keys() or _is_repacking.get() or not follows(rules.PICKLES_BY_NAME):
         return NotImplemented
     # A primitive fills in nothing, so its items may just be older than their class.
     context = RUNNING_METHOD.get(None)

@@ -10,6 +10,8 @@ from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from typing import Any
 
+from rayrdma.framework.earlier.rules import Rule
+
 UNMADE_CALL = "unmade"
 """The name of a call by a coroutine that runs again from its first line. It never starts, and equals no real one."""
 RAY_REDUCERS: dict[type, Callable[[Any], Any]] = {}
@@ -23,6 +25,12 @@ IS_NEW_CALL: ContextVar[bool] = ContextVar("whether a call that is not yet logge
 INPUTS: ContextVar[Mapping[str, Any]] = ContextVar("the answers for the pending references that are loaded")
 PENDING: ContextVar[dict[str, Any]] = ContextVar("the pending references that have been pickled, by name")
 SET_ASIDE: ContextVar[Callable[[bytes], Any]] = ContextVar("returns what to pickle in place of a reference's answer")
+
+
+def follows(rule: Rule) -> bool:
+    """Return whether a rule holds in this thread. It does unless this is the replay of a command that predates it."""
+    context = RUNNING_METHOD.get(None)
+    return context is None or rule.holds_for(context.moment.format)
 
 
 class Reference:

@@ -7,12 +7,10 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from warnings import warn
 
-from rayrdma.framework.core.serde.references import RUNNING_METHOD
+from rayrdma.framework.core.serde.references import follows
+from rayrdma.framework.earlier import rules
 from rayrdma.model.errors import UsageError
 from rayrdma.process_state import per_process
-
-FORMAT_WITH_KEPT_SETTINGS = 8
-"""Release 0.6.0. A command raises if its instance cannot keep the seed or the decimal context that it sets."""
 
 
 class CannotKeep(TypeError):
@@ -74,8 +72,7 @@ def collecting_losses() -> Iterator[dict[str, str]]:
 
 def refuse_lost_setting(message: str) -> None:
     """Raise UsageError for a seed or a decimal context that an instance cannot keep, unless a release has stored it."""
-    context = RUNNING_METHOD.get(None)
-    if is_tolerated() or (context is not None and context.moment.format < FORMAT_WITH_KEPT_SETTINGS):
+    if is_tolerated() or not follows(rules.REFUSED_LOST_SETTINGS):
         warn_safely(message)
         return
     _losses.setdefault(message, message)  # so that a checked call is also rolled back

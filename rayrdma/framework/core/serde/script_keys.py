@@ -20,8 +20,9 @@ from uuid import UUID
 
 from rayrdma.framework.core.serde.definitions import is_importable
 from rayrdma.framework.core.serde.digest import MARSHAL_TYPES
-from rayrdma.framework.core.serde.enum_members import convert_member, replays_a_release
+from rayrdma.framework.core.serde.enum_members import convert_member
 from rayrdma.framework.core.serde.records import check_key
+from rayrdma.framework.core.serde.references import follows
 from rayrdma.framework.core.serde.script_classes import (
     SCRIPT_MODULES,
     has_stable_id,
@@ -29,6 +30,7 @@ from rayrdma.framework.core.serde.script_classes import (
     name_key,
     positional_fields,
 )
+from rayrdma.framework.earlier import rules
 from rayrdma.model.errors import UsageError
 
 CLASSES_ATTRIBUTE = "key_classes"
@@ -86,7 +88,7 @@ def stored_keys(owner: Any, keys: Collection[Any], stored: Collection[Any], adds
         UsageError: a key's class has been edited so that it cannot be compared with the stored keys.
     """
     converted = [*keys]
-    if adds and not replays_a_release():
+    if adds and follows(rules.PICKLES_BY_NAME):
         # A new call is checked before it is logged. This fails a replay under a class that has lost a field since.
         check_key(tuple(key for key in converted if type(key) not in _COMMON_TYPES))
     if _is_without_script_classes(converted):

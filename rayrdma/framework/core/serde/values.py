@@ -21,17 +21,17 @@ from rayrdma.framework.core.serde.awaitables import loading_into
 from rayrdma.framework.core.serde.collector import without_collections
 from rayrdma.framework.core.serde.definitions import is_importable, used_globals
 from rayrdma.framework.core.serde.digest import digest
-from rayrdma.framework.core.serde.enum_members import replays_a_release
 from rayrdma.framework.core.serde.pandas_objects import is_pandas
 from rayrdma.framework.core.serde.paths import named_parts
 from rayrdma.framework.core.serde.payloads import mentions
 from rayrdma.framework.core.serde.pickling import Pickler, Reducers, dumps, load_keeping_classes, recreate_exception
 from rayrdma.framework.core.serde.records import RecordUnpickler, fill_fields, is_primitive
-from rayrdma.framework.core.serde.references import RECEIVER
+from rayrdma.framework.core.serde.references import RECEIVER, follows
 from rayrdma.framework.core.serde.refusals import CannotKeep, Leak, collecting_losses, is_tolerated, report_loss
 from rayrdma.framework.core.serde.script_classes import CLASS_BY_VALUE, ReceivingUnpickler
 from rayrdma.framework.core.serde.state import PICKLERS, NestedTooDeeply, NewPickler, portable_pieces
 from rayrdma.framework.core.serde.state_parts import reducer_for
+from rayrdma.framework.earlier import rules
 from rayrdma.framework.earlier.old_pickles import load_repairing
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE, Piece
@@ -142,7 +142,7 @@ def load_received(data: bytes, kind: type | None = None) -> Any:
 
 def _fills(kind: type | None) -> bool:
     # A primitive only passes its items on, and its release may be older than both the sender's and the reader's.
-    return not ((kind is not None and is_primitive(kind)) or replays_a_release())
+    return follows(rules.PICKLES_BY_NAME) and not (kind is not None and is_primitive(kind))
 
 
 def load_own(data: bytes) -> Any:

@@ -92,7 +92,7 @@ from rayrdma.framework.core.state_machine.snapshot_format import (
     split_snapshot,
 )
 from rayrdma.framework.core.state_machine.upgrade import VersionLoader, convert_state, load_no_version
-from rayrdma.framework.earlier.formats import FORMAT_WITH_OUTCOMES
+from rayrdma.framework.earlier import rules
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.transports.blobs.pickles import join_pickle
@@ -337,7 +337,7 @@ class ActorMachine:
         if message.method == REPLY:
             self.outbox.calls.record_response(*load(message.arguments)[0])
             return Receipt(message.number)
-        if is_own and moment.format >= FORMAT_WITH_OUTCOMES:
+        if is_own and rules.CONVERTED_MESSAGES.holds_for(moment.format):
             message = for_current_version(message, type(self.value))
         arguments = message.arguments
         try:

@@ -17,7 +17,7 @@ from rayrdma.framework.core.serde.references import RUNNING_METHOD
 from rayrdma.framework.core.state_machine.execution import Execution
 from rayrdma.framework.core.state_machine.outbox import MAX_PENDING_MESSAGES, Outbox
 from rayrdma.framework.core.state_machine.outbox_records import Outgoing
-from rayrdma.framework.earlier.formats import FORMAT_WITH_CALLS, FORMAT_WITH_OUTCOMES, FORMAT_WITH_STEPS
+from rayrdma.framework.earlier import rules
 from rayrdma.model.errors import UsageError
 
 
@@ -131,22 +131,6 @@ def in_replicated_method() -> bool:
     return _CONTEXT.get(None) is not None
 
 
-def in_released_command() -> bool:
-    """Return whether this thread is replaying a command of the first stored format (rule E6)."""
-    context = _CONTEXT.get(None)
-    return context is not None and context.moment.format < FORMAT_WITH_OUTCOMES
-
-
-def may_call_outside(context: MethodContext) -> bool:
-    """Return False for a command that a release has stored. Its calls to Ray were refused, and must be in a replay."""
-    return context.moment.format >= FORMAT_WITH_CALLS
-
-
-def predates_steps(context: MethodContext) -> bool:
-    """Return whether a command needs the error texts of a release, because its method may have kept one."""
-    return context.moment.format < FORMAT_WITH_STEPS
-
-
 def next_message_name(context: MethodContext) -> str:
     """Return the name for the next entry of ``outgoing``. It is equal in every replay."""
     return f"{context.moment.time_ns:016x}-{context.moment.seed:020x}-{len(context.outgoing):05x}"
@@ -207,9 +191,10 @@ def forbidden_call_error(context: MethodContext, what: str) -> UsageError:
     Args:
         what: the target of the forbidden call, such as ``"Ray"``.
     """
-    # A method may have put this text into its state, so a release's command gets that release's.
-    remedy = "other.method.remote(...)" if may_call_outside(context) else "rayrdma.send(other.method, ...)"
-    other = "return a value and let the caller make the call" if predates_steps(context) else "a @rayrdma.step"
+    format = context.moment.format
+    without_steps = "return a value and let the caller make the call"
+    remedy = "other.method.remote(...)" if rules.OUTSIDE_CALLS.holds_for(format) else "rayrdma.send(other.method, ...)"
+    other = "a @rayrdma.step" if rules.STEP_ADVICE.holds_for(format) else without_steps
     return UsageError(
         f"a method of {type(context.value).__name__} cannot call {what}, because every replica would repeat the call; "
         f"use {remedy}, or {other}"

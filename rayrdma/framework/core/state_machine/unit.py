@@ -25,7 +25,7 @@ from rayrdma.framework.core.state_machine.interruption import find_interruption
 from rayrdma.framework.core.state_machine.outbox import removed_positions
 from rayrdma.framework.core.state_machine.outcomes import is_reproduced
 from rayrdma.framework.core.state_machine.step_inputs import inputs_of_call, weight_of
-from rayrdma.framework.earlier.formats import FORMAT_WITH_CALLS, FORMAT_WITH_OUTCOMES
+from rayrdma.framework.earlier import rules
 from rayrdma.framework.earlier.old_rollbacks import was_reproduced
 from rayrdma.model.errors import UsageError
 
@@ -171,14 +171,13 @@ class ExecutionUnit(ActorMachine, ABC):
         moment = self.moment
         # A subclass drops the history together with the state, but this state is the history's own start.
         ActorMachine._set_state(self, self._load_checkpoint(), self.version)
-        is_old = self.execution.is_replay and moment.format < FORMAT_WITH_CALLS
+        is_old = self.execution.is_replay and not rules.WHOLE_DIGESTS.holds_for(moment.format)
         matches = was_reproduced if is_old else is_reproduced
         self.is_rolling_back = True
         try:
             for call in self.history.commands:
                 result = self._replay(call)
-                # A command of the first format is replayed with the real clock (rule E6).
-                is_repeatable = call.moment.format >= FORMAT_WITH_OUTCOMES
+                is_repeatable = rules.LOGGED_SOURCES.holds_for(call.moment.format)
                 if call.pending_messages is not None and is_repeatable and not matches(call.result, result):
                     self.execution.unreproduced.append((self.actor_id, call.method))
                 self.outgoing = []  # the original execution has already put these messages in the outbox

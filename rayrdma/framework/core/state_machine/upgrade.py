@@ -12,7 +12,7 @@ from rayrdma.framework.core.serde.decimal_settings import keep_settings, kept_se
 from rayrdma.framework.core.serde.values import check_copyable
 from rayrdma.framework.core.state_machine.context import MethodContext
 from rayrdma.framework.core.state_machine.outbox_upgrade import check_pending_messages
-from rayrdma.framework.earlier.formats import FORMAT_WITH_FITTING
+from rayrdma.framework.earlier import rules
 from rayrdma.model.errors import UsageError
 
 VersionLoader: TypeAlias = Callable[[bytes], type]
@@ -53,7 +53,7 @@ def convert_state(
     """
     try:
         new_class = load(new)
-        fits = actor.moment.format >= FORMAT_WITH_FITTING
+        fits = rules.FITTED_UPGRADES.holds_for(actor.moment.format)
         # Ask now. If only a data file differs, both versions are one class, and loading the old one changes the answer.
         migrates = uses_migrate(actor.value, new_class) if fits else None
         load(old)  # serializing the old state runs the old version's code, such as __getstate__

@@ -10,7 +10,7 @@ from rayrdma.framework.core.serde.calls import pack, unpack
 from rayrdma.framework.core.serde.conversion import SerializedInstance
 from rayrdma.framework.core.serde.state import dump_with_code
 from rayrdma.framework.core.serde.values import load, load_received
-from rayrdma.framework.earlier.formats import FORMAT_WITH_CANCEL_TREES
+from rayrdma.framework.earlier import rules
 
 pytestmark = pytest.mark.versions  # defaults are read from bytecode
 
@@ -247,7 +247,9 @@ def test_an_upgrade_that_a_release_has_stored_replays_as_it_ran(deploy):
     shop = deploy(SHOP)
     shop.versions.add(b"new", SHOP.replace(*INSERTED_MEMBER).replace(*more("attributes", "self.seen = []")))
     shop.versions[b""]
-    unpack(shop.machine.call(UPGRADE, pack((b"new",)), Moment(1, 1, key=b"key", format=FORMAT_WITH_CANCEL_TREES)))
+    unpack(
+        shop.machine.call(UPGRADE, pack((b"new",)), Moment(1, 1, key=b"key", format=rules.FITTED_UPGRADES.since - 1))
+    )
     assert (shop.value.order.stage.name, hasattr(shop.value, "seen")) == ("CANCELLED", False)
 
 
@@ -256,7 +258,7 @@ def test_arguments_results_and_states_name_their_members(deploy):
     """A caller or a stored primitive may be from another release than the process that loads the value."""
     shop = deploy(SHOP.replace(*more("of Shop", "def stage(self): return self.order.stage")))
     stage = shop.value.order.stage
-    moment = Moment(1, 1, key=b"key", format=FORMAT_WITH_CANCEL_TREES)
+    moment = Moment(1, 1, key=b"key", format=rules.FITTED_UPGRADES.since - 1)
     by_name = pack((stage,)), shop.machine.call("stage", pack(), shop.moment()), dump_with_code([stage])
     released = shop.machine.call("stage", pack(), moment)
     shop.versions.add(b"new", SHOP.replace(*INSERTED_MEMBER))

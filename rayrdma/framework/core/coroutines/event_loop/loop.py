@@ -22,6 +22,8 @@ from rayrdma.framework.core.coroutines.event_loop.compiled_calls import call_vis
 from rayrdma.framework.core.coroutines.event_loop.origins import origin_of
 from rayrdma.framework.core.coroutines.event_loop.refusals import RefusingLoop, refuse_waiting
 from rayrdma.framework.core.coroutines.event_loop.tasks import Task, close_coroutine, discard_coroutine, state_of
+from rayrdma.framework.earlier import rules
+from rayrdma.framework.earlier.rules import Rule
 from rayrdma.model.errors import UsageError
 
 MAX_PASSES = 256
@@ -36,11 +38,8 @@ class Host(Protocol):
     def now_ns(self, is_reading: bool) -> int:
         """Return the command's time. With ``is_reading``, also advance it slightly, so that two readings differ."""
 
-    def predates_steps(self) -> bool:
-        """Return whether a release without steps has logged the running command."""
-
-    def sees_executor_calls(self) -> bool:
-        """Return whether a function such as ``time.sleep`` counts as the method's call if an executor makes it."""
+    def follows(self, rule: Rule) -> bool:
+        """Return whether a rule holds for the running command."""
 
     def mark_beginning(self, task: Task) -> Any:
         """Record that a task starts now, and return the value for its `Task.began`."""
@@ -437,7 +436,7 @@ class ReplicatedLoop(RefusingLoop):  # type: ignore[misc]
     def run_in_executor(self, executor: Any, func: Any, *args: Any) -> Any:
         """Call the function at once, because a thread would finish at a different point on each replica."""
         future = self.create_future()
-        if self.host is None or self.host.sees_executor_calls():
+        if self.host is None or self.host.follows(rules.VISIBLE_EXECUTOR_CALLS):
             func, args = call_visibly, (func, *args)
         try:
             future.set_result(func(*args))

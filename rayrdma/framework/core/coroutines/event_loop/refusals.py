@@ -6,6 +6,7 @@ from asyncio import AbstractEventLoop
 from collections.abc import Callable
 from typing import Any, NoReturn
 
+from rayrdma.framework.earlier import rules
 from rayrdma.model.errors import UsageError
 
 REMEDY = "do that in an async function with @rayrdma.step, and await that"
@@ -14,8 +15,7 @@ RELEASED_REMEDY = "use rayrdma.send(task, ..., then=self.method), or do that wor
 
 def refuse_waiting(loop: Any, what: str) -> NoReturn:
     """Raise the error for a method that awaits ``what``, which is outside the actor."""
-    # A method may have put this text into its state, so the replay of a release's command needs it unchanged.
-    remedy = RELEASED_REMEDY if loop.host is not None and loop.host.predates_steps() else REMEDY
+    remedy = REMEDY if loop.host is None or loop.host.follows(rules.STEP_ADVICE) else RELEASED_REMEDY
     error = UsageError(
         f"a replicated method cannot await {what}, because each replica would get another response; {remedy}"
     )

@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from rayrdma.framework.earlier.formats import FORMAT_WITH_STEPS
+from rayrdma.framework.earlier import rules
 from tests.framework.core.coroutines import driver
 from tests.framework.core.coroutines.driver import Driven
 
@@ -86,7 +86,7 @@ def test_a_task_that_another_call_awaits_keeps_its_own_tasks():
 
 
 def test_a_stored_cancellation_of_a_release_still_skips_as_completed(monkeypatch):
-    monkeypatch.setattr(driver, "FORMAT", FORMAT_WITH_STEPS)
+    monkeypatch.setattr(driver, "FORMAT", rules.WHOLE_CANCELLATIONS.since - 1)
     actor = Driven(Collector)
     ticket = actor.start("for_the_next")
     with closing(actor.machine):
