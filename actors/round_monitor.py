@@ -31,8 +31,8 @@ from rayrdma.laboratory.checks.observation import Holdup
 from rayrdma.laboratory.faults.network import Network
 from rayrdma.laboratory.inputs.scenario import Scenario
 from rayrdma.model.errors import NotGivingWay
+from rayrdma.system.failure_detector import HANG_TIMEOUT_S
 from rayrdma.system.process.live_process import SECONDS_PER_MS
-from rayrdma.system.process.omega import HANG_TIMEOUT_S
 
 REPORT_GRACE_S = 5.0
 """The extra time, after a round's timeout, that the coordinator waits for an actor's report."""

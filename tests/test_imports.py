@@ -233,7 +233,9 @@ def test_what_the_simulator_runs_does_no_io() -> None:
         f"framework/storage/{name}" for name in ("journal", "epochs", "file_names", "operations", "stored_blobs")
     ]
     for path in modules():
-        if path.startswith(("model/", "protocols/", "laboratory/log_harness/", *core, *journal)):
+        if path.startswith(
+            ("model/", "protocols/", "laboratory/log_harness/", "system/failure_detector", *core, *journal)
+        ):
             used = {name.split(".", 1)[0] for name, _ in imports(path)}
             assert banned & used == allowed.get(path.removeprefix("framework/"), set()), path
 

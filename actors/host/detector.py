@@ -1,7 +1,7 @@
 """One failure detector for all processes of a host (X4).
 
-It is `LiveOmega` with hosts in place of processes. A heartbeat says which of its host's processes run. The leader of a
-process is the first running process of a trusted host that no planned partition hides from it, as in the simulator.
+Its `FailureDetector` suspects hosts instead of processes. A heartbeat says which of its host's processes run. A
+process's leader is the first running one of a trusted host that no planned partition hides, as in the simulator.
 
 With `Links`, a process learns of a new leader one latency after its host's detector has. The heartbeats themselves are
 not delayed or lost, so no latency can cause a false suspicion.
@@ -12,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import math
+import threading
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
@@ -25,10 +26,14 @@ from rayrdma.actors.host.network import LiveNetwork
 from rayrdma.actors.reports import fingerprint
 from rayrdma.laboratory.link_model import LinkModel
 from rayrdma.model.regions import MALFORMED_DATA_ERRORS
+from rayrdma.system.failure_detector import FailureDetector, HangDetector
 from rayrdma.system.process.live_process import SECONDS_PER_MS
-from rayrdma.system.process.omega import SUSPICION_TIMEOUT_STEPS, LiveOmega, is_process_running
+from rayrdma.system.process.omega import is_process_running, kernel_probes
 from rayrdma.transports.links import Inbox, Outbox
 
+HEARTBEAT_PERIOD_S = 0.002
+SUSPICION_TIMEOUT_STEPS = 30
+"""The smallest number of steps without a heartbeat after which a host is suspected."""
 STEPS_PER_HEARTBEAT = 2
 """A host sends one heartbeat in this many steps, to each peer in turn, so its cost does not grow with the peers."""
 MAX_MISSED_HEARTBEATS = 3
@@ -126,8 +131,8 @@ class HostBoard:
         return math.inf if position < 0 else self.hosts[host][position]
 
 
-class HostDetector(LiveOmega):
-    """The detector of one host. Its own ``leader`` is the number of the host with the first running process.
+class HostDetector:
+    """The heartbeat thread of one host, which gives each local process its leader.
 
     Args:
         pids: the PID of each host in this PID namespace, by its number.
@@ -138,8 +143,6 @@ class HostDetector(LiveOmega):
     Attributes:
         up: the running processes of the trusted hosts.
     """
-
-    _board: HostBoard
 
     def __init__(
         self,
@@ -154,7 +157,12 @@ class HostDetector(LiveOmega):
         hosts = len(board.hosts)
         timeout_steps = max(SUSPICION_TIMEOUT_STEPS, MAX_MISSED_HEARTBEATS * STEPS_PER_HEARTBEAT * hosts)
         timeout_steps += int(max(map(len, board.hosts)) * BLOCKED_S_PER_PROCESS / period)
-        super().__init__(board.own, hosts, board, period, pids.get, turn, timeout_steps=timeout_steps)
+        # A silent host that the kernel reports as running is only short of CPU time.
+        probes = kernel_probes(pids.get, is_vouched_for=lambda host: host in pids and is_process_running(pids[host]))
+        self._detector = FailureDetector(board.own, hosts, probes, timeout_steps, vouches_at_timeout=True)
+        self.thread = threading.Thread(target=self._run, args=(period, turn), name=f"omega-p{board.own}", daemon=True)
+        self._stopped = threading.Event()
+        self._board = board
         self.up = RunningProcesses(board.hosts, [*board.running])
         self._network = network
         self._links = None if network.links is None else LinkModel(network.links, seed="")  # only for its latencies
@@ -176,27 +184,44 @@ class HostDetector(LiveOmega):
         trusted = self.up.fingerprint
         return None if self._is_changing else trusted
 
-    def step(self, counts: Mapping[int, int]) -> None:
-        super().step(counts)
+    def stop(self) -> None:
+        """Stop sending heartbeats, and let the thread exit."""
+        self._stopped.set()
+
+    def _run(self, period: float, turn: Callable[[], int | None]) -> None:
+        board, detector, hang = self._board, self._detector, HangDetector()
+        count = leading_host = 0
+        while not self._stopped.is_set():
+            # A hung host says so. Silence would not do, because the kernel vouches for a host that spins.
+            board.is_hung = hang.step(period, turn())
+            count += 1
+            board.show(count)
+            detector.step(monotonic(), period, board.look(), leading_host)
+            leading_host = detector.elect(leading_host, lambda: min(detector.trusted(), key=board.first_running))
+            self._publish()
+            self._stopped.wait(period)
+
+    def _publish(self) -> None:
+        """Update `up` and the views from the suspicions and the partitions."""
         now = self._network.elapsed_s
-        running = {host: self._board.running[host] for host in self._trusted_processes()}
+        running = {host: self._board.running[host] for host in self._detector.trusted()}
         state = running, [cut.at <= now < cut.until for cut in self._network.partitions]
         if state != self._published:
             self._published, self._is_changing = state, True
-            hosts, earlier = self._board.hosts, self.up.flags[self._process]
+            hosts, earlier = self._board.hosts, self.up.flags[self._board.own]
             self.up = RunningProcesses(hosts, [running.get(host, bytes(len(each))) for host, each in enumerate(hosts)])
-            has_resumed = int.from_bytes(running[self._process]) & ~int.from_bytes(earlier)
+            has_resumed = int.from_bytes(running[self._board.own]) & ~int.from_bytes(earlier)
             self._update_views(now, bool(has_resumed))
         if self._is_changing:
             self._apply_changes()
 
     def _update_views(self, now: float, has_resumed: bool) -> None:
         """Send the running processes their leaders. A process keeps its old one while it is paused."""
-        members, flags = self.up.hosts[self._process], self.up.flags[self._process]
+        members, flags = self.up.hosts[self._board.own], self.up.flags[self._board.own]
         firsts = (self.up.first_among(host, each) for host, groups in enumerate(self._groups) for each in groups)
         candidates = sorted(first for first in firsts if first is not None)
         seen_at = monotonic()
-        for group, positions in enumerate(self._groups[self._process]):
+        for group, positions in enumerate(self._groups[self._board.own]):
             leader = self._network.leader(members[positions[0]], candidates, now)
             if leader != self._leaders[group] or has_resumed:
                 self._leaders[group] = leader
@@ -224,21 +249,6 @@ class HostDetector(LiveOmega):
         if changed:
             self._notify(changed)
         self._is_changing = bool(self._changes)
-
-    def _first_trusted(self) -> int:
-        return min(self._trusted_processes(), key=self._board.first_running)
-
-    def _is_unfit(self) -> bool:
-        self._board.is_hung = super()._is_unfit()
-        return False  # silence would not do, because the kernel vouches for a host that spins
-
-    def _has_missed_heartbeat(self, process: int) -> bool:
-        return self._silent[process] >= self._timeouts[process]
-
-    def _is_vouched_for(self, process: int) -> bool:
-        """Return whether the kernel reports that a silent host runs, so that it is only short of CPU time."""
-        pid = self._pid(process)
-        return pid is not None and is_process_running(pid)
 
 
 def _group_positions(members: Sequence[int], network: LiveNetwork) -> list[Sequence[int]]:

@@ -19,7 +19,7 @@ from rayrdma.actors.devices import has_software_device
 from rayrdma.actors.host.agenda import Agenda
 from rayrdma.actors.host.channel import HostChannel
 from rayrdma.actors.host.connections import HostConnections
-from rayrdma.actors.host.detector import HostBoard, HostDetector, OmegaView
+from rayrdma.actors.host.detector import HEARTBEAT_PERIOD_S, HostBoard, HostDetector, OmegaView
 from rayrdma.actors.host.faults import HostFaults
 from rayrdma.actors.host.freezing import freeze_until
 from rayrdma.actors.host.hosted_process import HostedProcess
@@ -42,7 +42,6 @@ from rayrdma.model.shared_state import shared_state_of
 from rayrdma.model.signatures import Identity, Signer, Verifier
 from rayrdma.model.source_location import protocol_source_location
 from rayrdma.system.process.live_process import MIN_POLL_INTERVAL_S, SECONDS_PER_MS
-from rayrdma.system.process.omega import HEARTBEAT_PERIOD_S
 from rayrdma.transports.guard import admit
 from rayrdma.transports.links import Inbox, Outbox, await_links
 from rayrdma.transports.sockets import new_key
@@ -173,7 +172,7 @@ class ProcessGroup:
     def beat(self) -> None:
         """Start the failure detector, if the protocol has one."""
         if self._detector is not None:
-            self._detector.start()
+            self._detector.thread.start()
             self._resources.callback(self._detector.thread.join)
             self._resources.callback(self._detector.stop)
 

@@ -99,7 +99,7 @@ GROUP_SHARES = 0.0, 0.0, 0.3, 0.9, 0.9
 ECONOMICAL = {
     # A real leader digests few of a busy actor's calls, because that takes time. In a simulation it takes none.
     "auditor.MAX_CALL_DIGEST_BYTES": 0,
-    "failure_detector.MULTI_NODE_HEARTBEAT_INTERVAL_S": 0.1,
+    "election.MULTI_NODE_HEARTBEAT_INTERVAL_S": 0.1,
     "poll_interval.BUSY_FOLLOWER_POLL_S": 0.16,
     "poll_interval.MIN_FOLLOWER_POLL_S": 0.04,
     "live_process.REMOTE_POLL_INTERVAL_S": 1.0,

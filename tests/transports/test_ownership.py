@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from rayrdma.framework.node.heartbeats import heartbeat_region
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.system.process.omega import heartbeat_region
 from rayrdma.system.process.robust_mutex import RobustMutex
 from rayrdma.transports import ownership
 from rayrdma.transports.local_socket import LocalSocket, LocalSocketClient

@@ -33,13 +33,12 @@ from rayrdma.framework.node.segments import VERBS_LOG
 from rayrdma.framework.node.transport import VERBS
 from rayrdma.framework.replica.blob_carrier import BlobCarrier
 from rayrdma.framework.replica.clock import log_clock
-from rayrdma.framework.replica.election import Candidacy
-from rayrdma.framework.replica.failure_detector import create_omega, heartbeat_board
+from rayrdma.framework.replica.election import Candidacy, StableOmega
 from rayrdma.framework.replica.journaler import Journaler
 from rayrdma.framework.replica.memory_connections import MemoryConnections
 from rayrdma.framework.replica.poll_interval import BUSY_FOLLOWER_POLL_S, MAX_FOLLOWER_POLL_S
 from rayrdma.framework.replica.protocol import ReplicaProcess, ReplicaProtocol, decode_request, on_main_thread
-from rayrdma.framework.replica.reachability import MultiNodeBoard
+from rayrdma.framework.replica.reachability import MultiNodeBoard, heartbeat_board
 from rayrdma.framework.replica.watchdog import SharedMarkers
 from rayrdma.framework.spec.actor_spec import ActorSpec
 from rayrdma.framework.spec.limits import state_capacity_bytes
@@ -177,7 +176,7 @@ class Incarnation:
         if uses_verbs:
             fans[LOG] = memories
         board = heartbeat_board(log_dir, id, memories)
-        self.omega = create_omega(
+        self.omega = StableOmega(
             log_dir,
             replica_id,
             board,
@@ -233,7 +232,7 @@ class Incarnation:
         # Register the pid before the first heartbeat. Otherwise other replicas would check the pid of an earlier
         # incarnation, and conclude that this one is dead.
         log_dir.membership.register(id)
-        self.omega.start()
+        self.omega.thread.start()
         on_close(self.omega.thread.join)
         on_close(self.omega.stop)
 

@@ -9,9 +9,6 @@ The memory actor also vouches for a leader whose call holds the GIL, and so stop
 a remote leader's heartbeat reads the heartbeats on that leader's node. In the response, the memory actor replaces the
 heartbeat of each process that is executing a call with `EXECUTING`.
 
-A leader can also stall between calls, in a garbage collection or while Ray starts workers beside it. Deposing it would
-repeat its tasks, so a leader whose heartbeats have lately shown calls to Ray gets `TIMEOUT_WITH_FLIGHTS_S`.
-
 With verbs, the heartbeats go through the device, and only those reports need the memory actor. A replica whose device
 does not reach a majority of the memories defers to another node. It could still take their write permission, over TCP,
 and would so depose every leader.
@@ -19,17 +16,16 @@ and would so depose every leader.
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from rayrdma.framework.node.heartbeats import EXECUTING
-from rayrdma.framework.replica.election import Candidacy, ClaimBoard, StableOmega
-from rayrdma.framework.replica.idle_heartbeats import ACTIVE_PERIOD_S
+from rayrdma.framework.node.log_directory import LogDirectory
+from rayrdma.framework.node.transport import VERBS
+from rayrdma.framework.replica.election import ClaimBoard
+from rayrdma.framework.replica.memory_connections import MemoryConnections
 from rayrdma.model.outcomes import NAK
 from rayrdma.model.quorums import majority
-from rayrdma.system.process.omega import RESTART_GRACE_STEPS
-from rayrdma.system.steady_clock import monotonic
 from rayrdma.transports.connection import PENDING, Connection
 
 MAX_RESPONSE_STEPS = 5
@@ -40,8 +36,6 @@ MAX_MINORITY_STEPS = 50
 """For how many steps a replica keeps sending heartbeats while only a minority of the memories responds."""
 MAX_DEVICE_SILENCE_STEPS = 10
 """A memory counts as reachable by verbs if it has responded within this many steps."""
-TIMEOUT_WITH_FLIGHTS_S = 1.0
-"""The shortest silence after which a leader is suspected if its actor has called Ray within `ACTIVE_PERIOD_S`."""
 
 
 class MultiNodeBoard(ClaimBoard):
@@ -51,18 +45,13 @@ class MultiNodeBoard(ClaimBoard):
         ids: the process ids of each memory's node.
     Attributes:
         was_reachable: whether this node's memory actor was running at the last step.
-        substitutes: the process ids of the nodes that respond. Empty unless this node is unreachable, and those nodes
-            have a majority without it.
-        delegate: a process id of another node, if this process must not lead even though it trusts nobody; else None.
     """
-
-    delegate: int | None = None
 
     def __init__(
         self, owner: int, connections: Sequence[Connection], ids: Sequence[range], is_reachable: Callable[[], bool]
     ) -> None:
         super().__init__(owner, connections)
-        self._ids, self._is_reachable, self.substitutes = ids, is_reachable, set[int]()
+        self._ids, self._is_reachable = ids, is_reachable
         self.was_reachable = True
         # The steps since the last response, by remote memory.
         self._silent_steps = {memory: 0 for memory, each in enumerate(connections) if each.transport != "shm"}
@@ -72,21 +61,17 @@ class MultiNodeBoard(ClaimBoard):
 
     @property
     def is_in_minority(self) -> bool:
-        """Whether too few memories have responded lately for this replica to commit anything."""
         silent = sum(steps > MAX_MINORITY_STEPS for steps in self._silent_steps.values())
         return len(self._connections) - silent < majority(len(self._connections))
 
     def request_reports(self) -> None:
-        """Ask all other nodes which of their processes are executing a call."""
         for memory in self._silent_steps:
             self._read(memory)
 
     def is_executing(self, process: int) -> bool:
-        """Return whether a remote process was recently reported to be executing a call."""
         return process in self._vouched and self._step <= self._vouched[process][0] + MAX_VOUCH_STEPS
 
     def is_vouched_for(self, process: int) -> bool:
-        """Return whether a remote process was reported to be executing since its last heartbeat, and ask again."""
         if (memory := next((memory for memory in self._silent_steps if process in self._ids[memory]), None)) is None:
             return False
         self._read(memory)
@@ -175,63 +160,15 @@ class VerbsBoard(MultiNodeBoard):
         return self._seen
 
 
-class MultiNodeOmega(StableOmega):
-    """A failure detector that stops sending heartbeats, and defers, while a replica on another node should lead."""
-
-    _board: MultiNodeBoard
-    _had_flights_at = -math.inf
-
-    def _on_heartbeat(self, process: int, count: int) -> None:
-        super()._on_heartbeat(process, count)
-        if self._heartbeat_of(process).has_flights:
-            self._had_flights_at = monotonic()
-
-    def _missed(self, process: int) -> float:
-        missed = super()._missed(process)
-        # The last heartbeat alone would not do, because the leader may have started a task since.
-        if process == self.claimant and monotonic() < self._had_flights_at + ACTIVE_PERIOD_S:
-            return min(missed, self._timeouts[process] * self._period / TIMEOUT_WITH_FLIGHTS_S)
-        return missed
-
-    def _find_substitute(self) -> int | None:
-        substitutes = self._board.substitutes
-        if self.claimant in substitutes:
-            return self.claimant
-        return next((q for q in self._trusted_processes() if q in substitutes), None) if substitutes else None
-
-    def _first_trusted(self) -> int:
-        leader = super()._first_trusted() if (substitute := self._find_substitute()) is None else substitute
-        return leader if leader != self._process or self._board.delegate is None else self._board.delegate
-
-    def _should_claim(self, candidacy: Candidacy) -> bool:
-        return super()._should_claim(candidacy) and self._find_substitute() is None and self._board.delegate is None
-
-    def _survey(self) -> bool:
-        is_complete = super()._survey()
-        # A report of `EXECUTING` hides a heartbeat, and with it the claim of the replica that has ended this term.
-        may_miss_claim = self.is_in_doubt and not self.is_superseded
-        if is_complete and may_miss_claim and any(map(self._board.is_executing, range(len(self._last)))):
-            self._board.end_survey()
-            return False
-        return is_complete
-
-    def _is_vouched_for(self, process: int) -> bool:
-        if process == self.claimant and self._silent[process] > 1:  # its heartbeats may still reach a third node
-            self._board.request_reports()
-        return self._board.is_vouched_for(process) or super()._is_vouched_for(process)
-
-    def _is_reported_executing(self, process: int) -> bool:
-        return self._board.is_executing(process) or super()._is_reported_executing(process)
-
-    def _request_reports(self) -> None:
-        self._board.request_reports()
-
-    def _is_unfit(self) -> bool:
-        # The others would keep following a leader that cannot commit, if they could read its heartbeats somewhere.
-        if self._candidacy is not None and self._board.is_in_minority:
-            self._board.request_reports()  # their responses show when the majority is back
-            return True
-        if self._find_substitute() is None:
-            return super()._is_unfit()
-        self._new = RESTART_GRACE_STEPS  # afterwards, defer until the others have seen a heartbeat again
-        return True
+def heartbeat_board(log_dir: LogDirectory, process: int, memories: MemoryConnections) -> ClaimBoard:
+    """Return the board on which a replica shows its heartbeats, and reads those of the others."""
+    segments = log_dir.segments
+    connections = memories.open_heartbeats()
+    if segments.single_node:
+        return ClaimBoard(process, connections)
+    ids = [range(*log_dir.locate_memory(memory).ids) for memory in segments.active_set.memories]
+    if segments.transport == VERBS:
+        return VerbsBoard(
+            process, connections, ids, log_dir.membership.is_server_running, memories.open_verbs_heartbeats()
+        )
+    return MultiNodeBoard(process, connections, ids, log_dir.membership.is_server_running)

@@ -1,4 +1,4 @@
-"""The model's process as a real OS process, its failure detector, and their OS helpers. No Ray."""
+"""The model's process as a real OS process, the inputs of its failure detector, and OS helpers. No Ray."""
 
 from rayrdma.system.platform import require_linux
 

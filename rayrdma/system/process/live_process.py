@@ -52,7 +52,7 @@ if TYPE_CHECKING:  # only the laboratory injects faults, so a replica does not l
 _encode_without_pieces = msgspec.msgpack.Encoder().encode
 
 
-class FailureDetector(Protocol):
+class Omega(Protocol):
     """The part of Omega, the leader-electing failure detector, that a process uses."""
 
     leader: int
@@ -199,7 +199,7 @@ class LiveProcess(Process):
         protocol: type[AgreementProtocol],
         inbox: Inbox,
         outbox: Outbox,
-        omega: FailureDetector,
+        omega: Omega,
         fans: Mapping[str, WriteAll],
         clockwork: CrashCountdown,
         identity: Identity,

@@ -10,7 +10,8 @@ import rayrdma
 from rayrdma.framework.core.consensus.serving import Server
 from rayrdma.framework.core.executor.stand_alone import StandAloneExecutor
 from rayrdma.framework.core.serde.values import load
-from rayrdma.system.process.omega import HANG_TIMEOUT_S, LiveOmega
+from rayrdma.framework.replica.idle_heartbeats import HeartbeatThread
+from rayrdma.system.failure_detector import HANG_TIMEOUT_S
 from tests.simulated import in_client
 
 LAYOUTS = pytest.mark.parametrize("machines", [1, 3], ids=["one node", "three nodes"])
@@ -38,7 +39,7 @@ class Worker:
 def executions(world):
     """Make `work` slow, and `divide(0)` fatal, on a leader. Return the pids of the processes that start those calls."""
     kernel, started, without_gil = world.kernel, [], set()
-    run, wait = StandAloneExecutor.run, LiveOmega._wait_for_next_step
+    run, wait = StandAloneExecutor.run, HeartbeatThread._wait_for_next_step
 
     def run_slowly(executor, command):
         method, args = command[0], load(command[1])[0]
@@ -52,13 +53,13 @@ def executions(world):
             without_gil.discard(kernel.process)
         return run(executor, command)
 
-    def wait_for_gil(omega):
-        wait(omega)
+    def wait_for_gil(thread, mutex):
+        wait(thread, mutex)
         while kernel.process in without_gil:
             time.sleep(0.05)
 
     world.linker.patch(StandAloneExecutor, "run", run_slowly)
-    world.linker.patch(LiveOmega, "_wait_for_next_step", wait_for_gil)
+    world.linker.patch(HeartbeatThread, "_wait_for_next_step", wait_for_gil)
     return started
 
 

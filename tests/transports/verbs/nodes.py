@@ -24,7 +24,7 @@ from rayrdma.framework.node.dialing import LocalDialer
 from rayrdma.framework.node.heartbeats import Priority
 from rayrdma.framework.node.log_directory import LogDirectory
 from rayrdma.framework.node.segments import MachineShare
-from rayrdma.framework.replica import failure_detector, memory_connections
+from rayrdma.framework.replica import election, memory_connections
 from rayrdma.framework.replica.runner import LocalReplica
 from rayrdma.framework.spec.actor_spec import ActorSpec
 from rayrdma.framework.spec.limits import NO_LIMIT, shape_for
@@ -70,7 +70,7 @@ class Replica:
     """A replica, and what tests need to see of its inside."""
 
     def __init__(self, directory, priority):
-        failure_detector.MULTI_NODE_HEARTBEAT_INTERVAL_S = HEARTBEAT_INTERVAL_S
+        election.MULTI_NODE_HEARTBEAT_INTERVAL_S = HEARTBEAT_INTERVAL_S
         memory_connections.HEARTBEAT_SPIN_S = 0.02
         log_directory = LogDirectory(directory)
         self._supervisor = LocalReplica(
