@@ -255,6 +255,9 @@ MOVED_NAMES = {
 }
 """Maps ``module:name`` in a release to the current one, if the name has changed or has left its module's successor."""
 
+_IN_DIGESTS = "replication.blobs", "replication", "storage", "actors.replicated", "actors.ray_support"
+"""The packages under whose names stored digests have their successors. The first fit wins."""
+
 OLD_NAMES_VARIABLE = "RAYRDMA_OLD_NAMES"
 """The environment variable that makes the worker of a stored actor's step or task accept the old names."""
 
@@ -307,6 +310,14 @@ def current_name(module: str) -> str:
     """Return a module's full name today. A stored frame of rayrdma's own code keeps the old one in its globals."""
     successor = _successor(module.removeprefix(_PREFIX)) if module.startswith(_PREFIX) else None
     return module if successor is None else _PREFIX + successor
+
+
+def name_in_digests(module: str) -> str:
+    """Return a module's name in release 0.5.0. The stored id of a script's class hashes the names that it uses."""
+    for old in _IN_DIGESTS:
+        if f"{module}.".startswith(f"{(new := _PREFIX + MOVED_PACKAGES[old])}."):
+            return _PREFIX + old + module.removeprefix(new)
+    return module
 
 
 def _resolve(old_module: str, name: str) -> Any:

@@ -17,6 +17,7 @@ import pytest
 import rayrdma
 from rayrdma.framework.caller.refs.pooled_ref import PooledRef
 from rayrdma.framework.core.pools.members import has_pooled_handle
+from rayrdma.framework.core.serde.definitions import decompose_definition
 from rayrdma.framework.earlier import names as legacy
 
 PINS = [
@@ -137,6 +138,19 @@ def test_a_new_actor_may_not_use_the_old_names(simulated_cluster):
             method()
     with pytest.raises(TypeError, match="unexpected keyword argument 'shares'"):
         rayrdma.Counter(shares="a")
+
+
+@pytest.mark.parametrize(
+    ("name", "module"),
+    [
+        ("now", "rayrdma.replication.state_machine.context"),
+        ("send", "rayrdma.actors.replicated.api.messages"),
+        ("HeadLost", "rayrdma.actors.ray_support.head"),
+        ("UsageError", "rayrdma.model.errors"),
+    ],
+)
+def test_the_id_of_a_script_class_hashes_the_names_that_its_release_has_stored(name, module):
+    assert decompose_definition(getattr(rayrdma, name)) == ("name", [module, name])
 
 
 def test_every_moved_name_leads_to_its_successor():

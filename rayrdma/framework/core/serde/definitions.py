@@ -14,6 +14,7 @@ import cloudpickle
 
 from rayrdma.framework.core.serde.digest import HEAP_TYPE_FLAG, decompose_part, digest
 from rayrdma.framework.core.serde.global_generators import METHOD_TYPES, reduce_generator_function
+from rayrdma.framework.earlier.names import name_in_digests
 from rayrdma.lazy_annotations import REDUCERS
 
 _IGNORED_ATTRIBUTES = frozenset({
@@ -71,10 +72,9 @@ def decompose_definition(part: Any, is_opened: Callable[[Any], bool] = is_by_val
     Unlike `decompose_part`, this also descends into the classes, functions and modules for which ``is_opened`` holds.
     """
     if isinstance(part, ModuleType):
-        return "module", [part.__name__, *([defined_attributes(part)] if is_opened(part) else [])]
+        return "module", [name_in_digests(part.__name__), *([defined_attributes(part)] if is_opened(part) else [])]
     if isinstance(part, type | FunctionType) and not is_opened(part):
-        is_own = str(part.__module__).startswith("rayrdma.")  # a stored digest must survive a move of our modules
-        return "name", ["rayrdma" if is_own else part.__module__, part.__qualname__]
+        return "name", [name_in_digests(part.__module__), part.__qualname__]
     if isinstance(part, type):
         return "class", [part.__qualname__, type(part), part.__bases__, defined_attributes(part)]
     if isinstance(part, FunctionType):
