@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from rayrdma.framework.watch.known import Known, Origin
 from rayrdma.framework.watch.outside_state import ATOMS, CACHED, MISSING, Place, is_cache, is_plain_value
-from rayrdma.framework.watch.uses import ITEM, KEY, NEW, RESULT, RETURNED, Path, Statement, Uses, uses_of
+from rayrdma.framework.watch.uses import ITEM, KEY, NEW, RESULT, RETURNED, Path, Statement, Uses, uses_of, with_self
 from rayrdma.model.containers import items_of
 
 _SHALLOW_COPIERS = frozenset({"dict", "list", "set", "tuple", "sorted", "copy", "min", "max", "choice", "sample"})
@@ -50,7 +50,7 @@ class Holders:
         self._by_code: dict[CodeType, Holdings] = {}
         # An actor starts from a copy of what its constructor keeps.
         members = (each for base in cls.__mro__ for name, each in vars(base).items() if name != "__init__")
-        methods = [*self._users_functions(members)]
+        methods = [*self._users_functions(map(_with_self, members))]
         self._in_actor = {each for method in methods for each in _in_self(self._holdings(method))}
         # What one method has stored, another may move, as in ``self.orders[key] = self.cart``.
         self._moved: set[tuple[Path, Held]] = set()
@@ -227,6 +227,16 @@ class Holders:
             function = unwrap(member) if type(member) in (FunctionType, classmethod, staticmethod) else None
             if type(function) is FunctionType and self._known.origin(function.__module__) is Origin.USER:
                 yield function
+
+
+def _with_self(member: Any) -> Any:
+    """Return a member of a class, or for a method that calls its instance otherwise, a copy that calls it ``self``."""
+    if type(member) is not FunctionType or (code := with_self(member.__code__)) is member.__code__:
+        return member
+    copy = FunctionType(code, member.__globals__, None, member.__defaults__, member.__closure__)
+    copy.__kwdefaults__ = member.__kwdefaults__
+    vars(copy).update(vars(member))  # a decorator's wrapper leads to the method
+    return copy
 
 
 def _holder_of(place: Path) -> Path | None:

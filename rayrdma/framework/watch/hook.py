@@ -452,6 +452,8 @@ class ProfileHook(Hook):
             return
         if (unseen := self._entered.get(names)) is None:
             unseen = self._entered[names] = self._add_variables(names, frame)
+        if names.may_change_kept:  # in a transaction, the function may have run for another member before
+            self._log_own_copy()
         for name, lines in unseen.items():
             self._on_unseen(f"uses {name}", lines, frame)
         if not unseen and names.code not in self._verdicts.caches:
@@ -474,8 +476,7 @@ class ProfileHook(Hook):
                 unseen = unseen | {name: lines and variable.lines and lines | variable.lines}  # empty means all lines
         for variable in names.kept:
             kept = self._add_contents((id(variable.place.owner), variable.place.name), variable, variable.place.read())
-            if min(variable.to_store, variable.to_release) < kept.depth:
-                self._log_own_copy()
+            names.may_change_kept |= min(variable.to_store, variable.to_release) < kept.depth
         changes.may_view_tensor |= names.may_view_tensor
         if changes.may_view_tensor:
             changes.add_viewed_tensors()

@@ -29,7 +29,7 @@ from rayrdma.framework.watch.outside_state import (
     is_unknown_builtin,
 )
 from rayrdma.framework.watch.process_values import is_set_per_process, numpy_clock_lines, output_lines
-from rayrdma.framework.watch.uses import CHANGING_FUNCTIONS, ITEM, RESULT, Path, Uses, names_in, uses_of
+from rayrdma.framework.watch.uses import CHANGING_FUNCTIONS, ITEM, RESULT, Path, Uses, names_in, uses_of, with_self
 
 _ATTRIBUTE_STORES = "STORE_ATTR", "DELETE_ATTR"
 _COMPUTING_NAMES = frozenset({"getattr", "setattr", "delattr", "vars", "__dict__", "attrgetter", "methodcaller"})
@@ -67,6 +67,7 @@ class Names:
     Attributes:
         variables: by the id of their owner, and their name.
         kept: the globals that it may change without naming them, because a method keeps parts of them in ``self``.
+        may_change_kept: whether the hook has found that one of those has a mutable part where the function reaches.
         unseen: what else it uses that is unknown, and causes no event, each with the lines that name it.
         missing_modules: what the function imports when it runs, and may be a module that is not loaded yet.
         may_store: whether it may change anything but the actor and the objects that it creates.
@@ -79,7 +80,10 @@ class Names:
         self.code, self._namespace, self._known = code, namespace, known
         self._origin = known.origin(namespace.get("__name__"))
         steps = self._steps = [*dis.get_instructions(code)]
-        self._uses = Uses(code, steps)
+        members = (vars(base).get(code.co_name) for base in cls.__mro__)
+        if any(type(each) is FunctionType and each.__code__ is code for each in members):
+            code = with_self(code)
+        self._uses = Uses(code, steps) if code is self.code else uses_of(code)
         class_name = code.co_qualname.rpartition(".")[0]
         is_method = code.co_varnames[:1] == ("self",) and any(base.__qualname__ == class_name for base in cls.__mro__)
         properties = {name for base in cls.__mro__ for name, each in vars(base).items() if type(each) is property}
@@ -102,6 +106,7 @@ class Names:
             if name in namespace or name in self._stored:
                 self._add(Place(namespace, name, f"the global {name}", self._origin))
         self.kept = [*self._kept_variables(cls)] if is_method else []
+        self.may_change_kept = False
         for module in filter(None, map(sys.modules.get, imports)):
             self._add_members(module)
             if self._computes_names:
@@ -122,7 +127,7 @@ class Names:
         classes = cls, *(each for each in [*namespace.values()] if issubclass(type(each), type))
         for owner in classes:
             self._add_members(owner, may_store=False)
-        for function in _functions_with(code, namespace, (*owners, *classes)):
+        for function in _functions_with(self.code, namespace, (*owners, *classes)):
             self._add_captured(function)
 
     def _kept_variables(self, cls: type) -> Iterator[Variable]:
@@ -251,7 +256,7 @@ def _methods_of(cls: type) -> list[tuple[dict[str, Any], Uses]]:
     """Return the globals and the uses of each method. An actor starts from a copy of what its constructor keeps."""
     members = (each for base in cls.__mro__ for name, each in vars(base).items() if name != "__init__")
     methods = [unwrap(each) for each in members if type(each) is FunctionType]
-    return [(each.__globals__, uses_of(each.__code__)) for each in methods if type(each) is FunctionType]
+    return [(each.__globals__, uses_of(with_self(each.__code__))) for each in methods if type(each) is FunctionType]
 
 
 def _setups(steps: list[dis.Instruction]) -> dict[str, int]:

@@ -333,6 +333,14 @@ def uses_of(code: CodeType) -> Uses:
     return Uses(code, [*dis.get_instructions(code)])
 
 
+def with_self(code: CodeType) -> CodeType:
+    """Return a method's code with ``self`` as the name of its instance, which is what the analysis looks for."""
+    if not code.co_argcount or "self" in (*code.co_varnames, *code.co_cellvars, *code.co_freevars):
+        return code
+    cells = tuple("self" if name == code.co_varnames[0] else name for name in code.co_cellvars)
+    return code.replace(co_varnames=("self", *code.co_varnames[1:]), co_cellvars=cells)
+
+
 @lru_cache(maxsize=4096)
 def changed_parameters(code: CodeType) -> list[str]:
     """Return the parameters of a function whose values it may change itself."""

@@ -59,6 +59,35 @@ def test_a_rollback_that_copies_the_part_does_not_let_replays_change_the_global(
         assert (ada.tags(), bob.tags()) == expected
 
 
+def test_nor_does_a_transaction_that_has_called_the_method_of_another_member_before():
+    with SimulatedCluster() as cluster:
+        ada, bob, eve = (rayrdma.replicated(User).options(name=name, pool="users").remote() for name in "abe")
+        ada.reset()
+        bob.reset()
+        for user in bob, bob, ada:
+            with suppress(rayrdma.UsageError):
+                user.tag("first")
+        rayrdma.transaction((bob.tag, "second"), (ada.tag, "secret"))
+        cluster.kill_leader(ada)
+        eve.reset()
+        assert (ada.tags(), eve.tags()) == (["secret"], [])
+
+
+class Short:
+    def reset(s):
+        s.settings = dict(DEFAULTS)
+
+    def tag(s, tag):
+        s.settings["tags"].append(tag)
+
+
+def test_the_instance_may_have_another_name():
+    with SimulatedCluster():
+        (actor := rayrdma.replicated(Short).remote()).reset()
+        with pytest.raises(rayrdma.UsageError, match="the global DEFAULTS"):
+            actor.tag(1)
+
+
 def test_memos_are_no_cache():
     with SimulatedCluster(), pytest.raises(rayrdma.UsageError, match="the global MEMOS"):
         rayrdma.replicated(User).remote().write_memo()
