@@ -15,6 +15,7 @@ import types
 from collections.abc import Coroutine, Generator
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import Context
+from functools import partial
 from typing import Any
 
 from rayrdma.framework.core.serde.finalizers import finalizers_of
@@ -83,7 +84,9 @@ class StepThread:
         watch = ProfileHook(Execution())
         try:
             if inspect.iscoroutine(result := watch.run(cls, finalizer, (), {})):
-                asyncio.run(_await_watched(watch, cls, result))
+                with asyncio.Runner() as runner:
+                    runner.get_loop().set_task_factory(partial(_watched_task, watch, cls))
+                    runner.run(result)
         finally:
             if change := watch.undo_changes():
                 logger.warning("a change by %s.%s was undone, because it changes %s", cls.__name__, name, change)
@@ -98,21 +101,25 @@ class StepThread:
         return pack_result(step.__name__, self._functions.find(step)(*args, **kwargs), new_blob)
 
 
-async def _await_watched(watch: ProfileHook, cls: type, coroutine: Coroutine[Any, Any, Any]) -> None:
+def _watched_task(watch: ProfileHook, cls: type, loop: Any, coroutine: Any, **options: Any) -> asyncio.Task[Any]:
+    return asyncio.Task(_await_watched(watch, cls, coroutine), loop=loop, **options)
+
+
+async def _await_watched(watch: ProfileHook, cls: type, coroutine: Coroutine[Any, Any, Any]) -> Any:
     """Await a coroutine, and watch each of its steps, but not the event loop."""
 
     @types.coroutine
-    def steps() -> Generator[Any, Any, None]:
+    def steps() -> Generator[Any, Any, Any]:
         error = None
         while True:
             try:
                 awaited = watch.run(cls, coroutine.send if error is None else coroutine.throw, (error,), {})
-            except StopIteration:
-                return
+            except StopIteration as end:
+                return end.value
             try:
                 yield awaited
                 error = None
             except BaseException as thrown:
                 error = thrown
 
-    await steps()
+    return await steps()

@@ -6,6 +6,7 @@ import logging
 import socket
 import sqlite3
 import subprocess
+import tempfile
 import time
 import uuid
 from pathlib import Path
@@ -133,7 +134,7 @@ def test_a_slow_storage_lets_a_restore_repeat_only_the_io_in_flight(path, how):
 
 class Migrating(Looping):
     @classmethod
-    def migrate(cls, old):
+    def convert(cls, old):
         new = cls.__new__(cls)
         vars(new).update(old)
         how = Path(old["path"]).with_name("how").read_text()
@@ -154,8 +155,11 @@ class Migrating(Looping):
 
             print("migrating", uuid.uuid4(), time.time())
             logging.getLogger(__name__).warning("migrating")
+            tempfile.TemporaryFile().close()
             new.written = len(how)
         return new
+
+    migrate = convert
 
 
 class Pooled(Writer):
@@ -271,9 +275,12 @@ class Leaving(Writer):
 
 class LeavingLater(Writer):
     async def __ray_shutdown__(self):
-        await asyncio.sleep(0)
-        SHARED["count"] += 1
-        write(self.path, "left")
+        async def leave():
+            await asyncio.sleep(0)
+            SHARED["count"] += 1
+            return "left"
+
+        write(self.path, *await asyncio.gather(leave()))
 
 
 @pytest.mark.parametrize("cls", [Leaving, LeavingLater])

@@ -13,7 +13,7 @@ from typing import Any
 from rayrdma.framework.core.carry_over.class_version import ClassVersion
 from rayrdma.framework.core.carry_over.frozen_actor import Thawed
 from rayrdma.framework.core.serde.awaitables import LOOP_TYPES
-from rayrdma.framework.core.serde.conversion import check_migrated, refers_to
+from rayrdma.framework.core.serde.conversion import call_migrate, check_migrated, refers_to
 from rayrdma.framework.core.serde.decimal_settings import keep_settings, kept_settings
 from rayrdma.framework.core.serde.definitions import is_by_value
 from rayrdma.framework.core.serde.digest import MARSHAL_TYPES, decompose_part
@@ -28,7 +28,7 @@ def migrate_in_place(copy: Thawed, original: Any) -> None:
     """Give a copy's empty instance the attributes of the one that ``migrate`` returns, because frames refer to it."""
     cls = type(copy.value)
     try:
-        migrated = cls.migrate(copy.withheld[0])
+        migrated = call_migrate(cls, copy.withheld[0])
     except RuntimeError as error:
         if "no running event loop" not in str(error):
             raise

@@ -3,6 +3,7 @@
 The leader's watch is too strict here. A method that reaches something unknown is replicated by state, but a migration
 could only be refused, even if it just reads a data file. So this uses the interpreter's audit events, which tell a read
 from a write. They do not show the use of a connection or file that is already open, nor what compiled code does.
+The work of other threads is not checked either.
 """
 
 from __future__ import annotations
@@ -16,9 +17,10 @@ from operator import is_
 from traceback import walk_stack
 from typing import Any
 
+from rayrdma.framework.core.serde.conversion import call_migrate
 from rayrdma.model.errors import UsageError
 
-_FILE_CHANGES = "chmod", "chown", "link", "mkdir", "remove", "rename", "rmdir", "symlink", "truncate", "utime"
+_FILE_CHANGES = "chmod", "chown", "link", "remove", "rename", "rmdir", "symlink", "truncate", "utime"
 _SPAWNS = "exec", "fork", "forkpty", "posix_spawn", "spawn", "system"
 _EFFECTS = {
     "open": "opens a file for writing",
@@ -29,10 +31,10 @@ _EFFECTS = {
 }
 _WRITE_FLAGS = 0b11  # O_WRONLY and O_RDWR
 _EXEMPT_PACKAGES = frozenset(
-    {"rayrdma", "ray", "importlib", "_frozen_importlib", "_frozen_importlib_external", "zipimport"}
+    {"rayrdma", "ray", "importlib", "_frozen_importlib", "_frozen_importlib_external", "zipimport", "tempfile"}
     | {"logging", "warnings", "_py_warnings", "structlog", "loguru", "prometheus_client", "opentelemetry", "statsd"}
 )
-"""Each process has its own imports, logs and metrics."""
+"""Each process has its own imports, temporary files, logs and metrics."""
 _FOUND: ContextVar[list[str]] = ContextVar("the effects that were stopped in this thread's dry run")
 _dry_runs: list[None] = []  # one entry for each that is running, in any thread
 
@@ -71,11 +73,11 @@ def _added_hook() -> Any:
 def _stop_effect(event: str, args: tuple[Any, ...]) -> None:
     if event in _EFFECTS and (found := _FOUND.get(None)) is not None and not _changes_nothing(event, args):
         for frame, _ in walk_stack(sys._getframe(1)):
-            if str(frame.f_globals.get("__name__")).partition(".")[0] in _EXEMPT_PACKAGES:
-                return
-            if frame.f_code.co_name == "migrate":
+            if frame.f_code is call_migrate.__code__:
                 found.append(_EFFECTS[event])
                 raise _refusal(_EFFECTS[event])
+            if str(frame.f_globals.get("__name__")).partition(".")[0] in _EXEMPT_PACKAGES:
+                return
 
 
 def _changes_nothing(event: str, args: tuple[Any, ...]) -> bool:

@@ -96,7 +96,7 @@ class SerializedInstance:
         value = load_with_classes(self._pickle, self._new_class, self._classes[1:], parts)
         value, old = value if self._has_old_instance else (value, None)
         if self._migrates:
-            value = self._new_class.migrate(value)  # type: ignore[attr-defined]
+            value = call_migrate(self._new_class, value)
         if self._has_old_instance:
             self.keeps_old_instance = value is not old and refers_to(value, old)
         check_migrated(value, self._new_class)
@@ -132,6 +132,11 @@ def _may_change(kind: type) -> bool:
     return (
         bool(kind.__flags__ & HEAP_TYPE_FLAG) and not issubclass(kind, type) and not (is_fixed and is_importable(kind))
     )
+
+
+def call_migrate(kind: Any, old: Any) -> Any:
+    """Call a class's ``migrate``. By this frame, the check for its effects knows it under any name."""
+    return kind.migrate(old)
 
 
 def uses_migrate(value: Any, kind: type) -> bool:
