@@ -25,7 +25,7 @@ python_maximum_signature_line_length = 100
 def hide_internal_modules(app: Any, tree: Any) -> None:
     """Drop the module prefix of classes that `rayrdma` does not export, so that readers do not import them by it."""
     for prefix in list(tree.findall(addnodes.desc_addname)):
-        if prefix.astext().startswith("rayrdma.framework."):
+        if prefix.astext().startswith(("rayrdma.framework.", "rayrdma.model.")):
             prefix.parent.remove(prefix)
 
 

@@ -6,7 +6,6 @@ import re
 import shlex
 import subprocess
 import sys
-import textwrap
 from pathlib import Path
 
 import pandas
@@ -72,18 +71,15 @@ def test_the_readme_shows_its_example_file() -> None:
     assert sum(map(bool, programs[0].splitlines())) <= 12
 
 
-def test_the_readme_quotes_the_example_protocol() -> None:
-    (excerpt,) = re.findall(r"```py\n(.*?)```", README, re.DOTALL)
-    assert textwrap.indent(excerpt, "    ") in (ROOT / "examples/own_protocol.py").read_text()
-
-
 @pytest.mark.slow
-def test_the_readmes_attacks_and_search_end_as_it_says(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_attacks_and_the_search_end_as_the_pages_say(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     (tmp_path / "examples").symlink_to(ROOT / "examples")
-    (attack,) = re.findall(r"(?m)^\$ attack=(.*)", README)
-    commands = filter(simulated, re.findall(r"(?m)^\$ rayrdma ((?:run|explore) .*)", README))
-    assert [main(shlex.split(command.replace("$attack", attack))) for command in commands] == [1, 0, 1]
+    page = PAGES["laboratory/graphs.md"]
+    (attack,) = re.findall(r"(?m)^attack=(.*)", page)
+    attacks = [command + attack for command in re.findall(r"(?m)^rayrdma (run .*)\$attack$", page)]
+    search = "".join(re.findall(r"rayrdma (explore \S+) .*# with (,\S+)", PAGES["laboratory/writing.md"])[0])
+    assert [main(shlex.split(command)) for command in (*attacks, search)] == [0, 1, 1]
 
 
 @pytest.mark.slow
@@ -98,9 +94,9 @@ def test_the_readmes_sweep_shows_what_the_text_says(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_readme_shows_the_measured_table(tmp_path: Path) -> None:
-    """The README omits the times on Ray, so the simulator yields every cell."""
-    (block,) = re.findall(r"```text\n(.*?)```", README, re.DOTALL)
+def test_the_manual_shows_the_measured_table(tmp_path: Path) -> None:
+    """The page omits the times on Ray, so the simulator yields every cell."""
+    (block,) = re.findall(r"```text\n(.*?)```", PAGES["laboratory/protocols.md"], re.DOTALL)
     block = block.replace("; 1,000 live", "")
     block = block.replace(" in ...", "").replace("99,999 per NIC", "99 per NIC")  # for 100 processes, not 100,000
     shown = [re.split(r" {2,}", line)[1:] for line in block.splitlines()]

@@ -1,4 +1,4 @@
-"""The manual stays short, the users' pages need no internal terms, and no link is dead."""
+"""The README and the manual stay short, the users' pages need no internal terms, and no link is dead."""
 
 import re
 from pathlib import Path
@@ -26,7 +26,11 @@ def is_dead(link, page):
     return not target.exists() or (bool(anchor) and anchor not in anchors(target))
 
 
-@pytest.mark.parametrize(("pages", "max_words"), [(GUIDES, 13_000), (MANUAL, 44_500)], ids=["guides", "manual"])
+@pytest.mark.parametrize(
+    ("pages", "max_words"),
+    [([ROOT / "README.md"], 1_500), (GUIDES, 13_000), (MANUAL, 42_000)],
+    ids=["readme", "guides", "manual"],
+)
 def test_the_pages_stay_within_their_length(pages, max_words):
     """This counts as ``wc -w`` does, with code and the bars of tables."""
     assert sum(len(page.read_text("utf-8").split()) for page in pages) <= max_words
