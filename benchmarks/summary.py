@@ -6,10 +6,9 @@ from matplotlib import rc_context
 from matplotlib.figure import Figure as Plot
 from matplotlib.ticker import FuncFormatter, NullFormatter
 
-from benchmarks import failovers, states
-from benchmarks.tables import LONGEST, RATIO, number, rows_of, table
+from benchmarks import failovers
+from benchmarks.tables import LONGEST, number, rows_of, table
 
-STATE_ROWS = "create", "50k", "500k", "getter", "stored-50k", "reference"
 FAILOVER_ROWS = "empty", "20k", "500k", "busy-20k"
 MEDIAN_RATIO = "Median ÷ plain actor's"
 OURS, OTHERS = "#1f6fb2", "#8a8f98"
@@ -19,20 +18,8 @@ def by_label(text):
     return {row[""]: row for row in rows_of(text)}
 
 
-def worst_sizes(pauses):
-    """Return a row for each case of `benchmarks.pauses`, at the size with the highest ratio."""
-    cases = {}
-    for row in rows_of(pauses):
-        cases.setdefault(row[""], []).append(row)
-    worst = (max(rows, key=lambda row: number(row[RATIO])) for rows in cases.values())
-    return [(f"{row['']} ({row['Records']} records)", row[RATIO], row[LONGEST]) for row in worst]
-
-
 def readme_sections(sections):
     """Return the README's tables, given the page's."""
-    measured = by_label(sections["states"]) | by_label(sections["arrays"])
-    chosen = [measured[states.ROWS[name].label] for name in STATE_ROWS]
-    calls = [(row[""], row[RATIO], row[LONGEST]) for row in chosen] + worst_sizes(sections["pauses"])
     kills = by_label(sections["failovers"])
     chosen_kills = [kills[failovers.ROWS[name].label] for name in FAILOVER_ROWS]
     writes, steps = by_label(sections["calls"]), by_label(sections["steps"])
@@ -45,9 +32,6 @@ def readme_sections(sections):
         ],
     }
     return {
-        "states": table(
-            ("By `.remote()`", "Mean time ÷ a plain Ray actor's", "Longest, ms: replicated / plain"), calls
-        ),
         "failovers": table(
             ("The first write after a kill", "Mean, ms", LONGEST),
             [(row[""], row["Mean, ms"], row[LONGEST]) for row in chosen_kills],

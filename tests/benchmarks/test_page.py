@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from benchmarks import page, summary, tables
+from benchmarks import page, tables
 
 PAGES = "README.md", "docs/benchmarks.md"
 
@@ -28,13 +28,6 @@ def test_a_run_replaces_all_generated_sections_and_nothing_else(tmp_path):
     assert sections_of(tmp_path / "README.md") == sections_of(page.ROOT / "README.md")
     assert [prose(tmp_path / name) for name in PAGES] == [prose(page.ROOT / name) for name in PAGES]
     assert "Replicated actor" in (tmp_path / "docs" / "_static" / "benchmarks.svg").read_text("utf-8")
-
-
-def test_the_readme_shows_each_case_at_its_worst_size():
-    rows = [("First", "5,000", 90, "a"), ("First", "20,000", 1200, "b"), ("Later", "5,000", 0.5, "c")]
-    pauses = tables.table(("", "Records", tables.RATIO, tables.LONGEST), rows)
-    expected = [("First (20,000 records)", "1,200", "b"), ("Later (5,000 records)", "0.50", "c")]
-    assert summary.worst_sizes(pauses) == expected
 
 
 def test_only_tables_with_the_same_header_are_merged():
