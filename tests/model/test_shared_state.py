@@ -149,6 +149,7 @@ SHARING = {
 
 @pytest.mark.parametrize("name", SHARING)
 def test_a_shared_variable_is_refused_by_name_every_time(name):
+    vars(CONFIG).clear()  # another test may have filled its cached properties
     mine = type("Mine", (Base,), {"act": SHARING[name], "__module__": __name__})
     for start in (Experiment(mine).run, functools.partial(explore, mine, 5), Experiment(mine).run):
         with pytest.raises(ProtocolError, match=f"mine changes {name}, which its processes would share"):

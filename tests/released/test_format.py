@@ -42,8 +42,8 @@ GIVEN: dict[str, list[Any]] = {
 """Arguments by the types of parameters."""
 RELEASED_CONTENT = {4: "42ab88e7473895bc", 5: "8ac81ec986eb5039", 6: "62c7a27877da8305", 7: "bf86c8859d6e51ad"}
 """The `CONTENT` of each released `FORMAT`: those of b1d32aa9, 1556f0b7, 8423f0c3 and 8daa4824."""
-STORED = ".journal", ".backups"
-"""Modules of what only files have, which say their version themselves."""
+STORED = ".journal", ".backups", ".earlier.rules"
+"""Modules of what only files have, which say their version themselves, and of the rules, which are never sent."""
 NOT_SHARED = "rayrdma.framework.storage", "rayrdma.framework.ui", "rayrdma.framework.earlier.snapshot_folder"
 """Modules whose records reach no other process of a cluster."""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import closing
@@ -220,7 +221,7 @@ def test_what_a_full_object_has_no_room_for_is_refused_and_changes_nothing() -> 
     said = answers(Shelf, calls, shape=SMALL, processes=2).answers[1:]
     for refused in said.pop(2), said.pop(2):
         assert isinstance(refused, StateTooLarge)
-        assert "the state would take 27" in str(refused)
+        assert re.match(r"the state would take 2[78]\d\d bytes", str(refused))  # with the name of this module
         assert ", but the limit is 2000: remove data from it, or" in str(refused)
     assert said == [1, 2, 3, 1, "z" * 900, *range(2, 23)]
 
@@ -237,7 +238,7 @@ def test_what_a_full_object_has_no_room_for_is_refused_and_changes_nothing() -> 
     ids=["a large number", "too large a number", "doubled", "doubled from nothing", "often"],
 )
 def test_what_a_method_makes_of_short_arguments_has_to_have_room_too(large: list[Any]) -> None:
-    shape = LogShape(ring=64, entry_bytes=640, chunks=8, chunk_bytes=1024)
+    shape = LogShape(ring=64, entry_bytes=700, chunks=8, chunk_bytes=1024)
     calls = [("fill", (1,)), *large]
     said = answers(Shelf, [*calls, ("size", ()), ("pop", ())], shape=shape).answers
     assert isinstance(said[len(calls)], StateTooLarge)
