@@ -476,7 +476,8 @@ class ProfileHook(Hook):
                 unseen = unseen | {name: lines and variable.lines and lines | variable.lines}  # empty means all lines
         for variable in names.kept:
             kept = self._add_contents((id(variable.place.owner), variable.place.name), variable, variable.place.read())
-            names.may_change_kept |= min(variable.to_store, variable.to_release) < kept.depth
+            is_reached = min(variable.to_store, variable.to_release) < kept.depth
+            names.may_change_kept |= is_reached and not kept.users.is_empty
         changes.may_view_tensor |= names.may_view_tensor
         if changes.may_view_tensor:
             changes.add_viewed_tensors()

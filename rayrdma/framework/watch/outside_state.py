@@ -188,6 +188,10 @@ class _Parts:
             records += [Containers(["a container"] * len(new), new)] if new else []
         self.new_containers, self._recorded_namespaces = [], len(self.namespaces)
 
+    @property
+    def is_empty(self) -> bool:
+        return not (self._containers or self.namespaces or self.attributes or self.signs or self.checksums)
+
     def has_same_signs(self) -> bool:
         return not self.signs or all(read() == before for read, before in self.signs)
 
