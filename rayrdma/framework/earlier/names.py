@@ -320,6 +320,22 @@ def name_in_digests(module: str) -> str:
     return module
 
 
+def with_names_in_digests(pickled: bytes) -> bytes:
+    """Return a pickle as release 0.5.0 would have named our modules in it. Use it only to compare checksums."""
+    from pickletools import genops  # importing rayrdma must stay cheap
+
+    renamed, frame = bytearray(pickled), 0
+    for opcode, argument, start in genops(bytes(pickled)):
+        position = (start or 0) + len(renamed) - len(pickled)
+        if opcode.name == "FRAME":
+            frame = position + 1
+        elif opcode.name == "SHORT_BINUNICODE" and (old := name_in_digests(new := str(argument))) != new:
+            renamed[position + 1 : position + 2 + len(new)] = bytes([len(old)]) + old.encode()
+            size = int.from_bytes(renamed[frame : frame + 8], "little") + len(old) - len(new)
+            renamed[frame : frame + 8] = size.to_bytes(8, "little")
+    return bytes(renamed)
+
+
 def _resolve(old_module: str, name: str) -> Any:
     """Return what a name in a module of an earlier release stands for now."""
     module, _, name = MOVED_NAMES.get(f"{old_module}:{name}", f"{_successor(old_module)}:{name}").partition(":")

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import reprlib
 import shlex
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any
 from zlib import crc32
@@ -26,7 +26,7 @@ from rayrdma.framework.core.serde.result_digest import result_digest
 from rayrdma.framework.core.serde.values import PICKLE_PREFIX, PICKLE_PREFIXES, dump, load, load_own
 from rayrdma.framework.core.state_machine.outbox_records import OUTBOX_PREFIX, WITHDRAW, Receipt
 from rayrdma.framework.earlier.added_fields import earlier_forms
-from rayrdma.framework.earlier.names import MOVED_NAMES
+from rayrdma.framework.earlier.names import MOVED_NAMES, with_names_in_digests
 from rayrdma.transports.blobs.bundle import is_bundle, with_old_ids
 from rayrdma.version import DIGEST_FORMAT
 
@@ -172,7 +172,7 @@ def _has_stored_value(method: str, stored: Outcome, result: bytes) -> bool:
     # Errors compare by class, and a delivery's values are among its other results.
     if stored.error or not stored.checksum:
         return True
-    if (crc32(result) or 1) == stored.checksum or _old_checksum(method, result) == stored.checksum:
+    if (crc32(result) or 1) == stored.checksum or stored.checksum in _old_checksums(method, result):
         return True
     if stored.value_digest and stored.format == DIGEST_FORMAT:
         return _value_digest(method, result) == stored.value_digest
@@ -183,11 +183,12 @@ def _has_stored_value(method: str, stored: Outcome, result: bytes) -> bool:
     return stored.value_digest != 0 and result[:1] in PICKLE_PREFIXES
 
 
-def _old_checksum(method: str, result: bytes) -> int:
-    """Return the checksum that release 0.3.0 has stored for a successful result. It covers the ids of its blobs."""
-    if method == TRANSACTION:  # its result is a list of packed results
-        result = dump([*map(with_old_ids, load_own(result))], "the result")
-    return crc32(with_old_ids(result)) or 1
+def _old_checksums(method: str, result: bytes) -> Iterator[int]:
+    """Yield the checksums that releases have stored for a successful result. That of 0.3.0 has other ids of blobs."""
+    yield crc32(with_old_ids(result)) or 1
+    if method == TRANSACTION:  # its result is a list of packed results, whose pickle names the class of a bundle
+        for each in result, with_old_ids(dump([*map(with_old_ids, load_own(result))], "the result")):
+            yield crc32(with_names_in_digests(each) if each[:1] == PICKLE_PREFIX else each) or 1
 
 
 def compare_other_results(stored: Outcome, results: Sequence[bytes]) -> str:
