@@ -6,7 +6,7 @@ pip:
   - cloudpickle>=3
   - filelock>=3.13
   - greenlet>=3.1
-  - lazy-loader>=0.4
+  - lazy-loader>=0.6
   - msgspec>=0.21
   - numpy>=1.26
   - psutil>=6
