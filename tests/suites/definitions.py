@@ -74,7 +74,7 @@ FRAMEWORK_TESTS_AMONG_THEM = (
     "tests/cli/actors",
     "tests/cli/test_storage.py",
     "tests/clusters/test_manifests.py",
-    "tests/system/test_capacity.py",
+    "tests/transports/blobs",
     "tests/laboratory/results/test_slots.py",
     "tests/transports/test_message_stream.py",
     "tests/transports/test_shared_space.py",

@@ -232,7 +232,7 @@ def test_the_next_cluster_has_each_of_them_and_each_has_a_backup(on_ray, tmp_pat
     assert [each["name"] for each in json.loads(capfd.readouterr().out)] == ["rayrdma.pool.bank", "a", "b"]
     assert main(["backup", status.pool, whole := str(tmp_path / "pool.backup")]) == 0
     assert main(["restore", file, "b"]) == main(["restore", whole, "rayrdma.pool.copy"]) == 64
-    with pytest.raises(UsageError, match=r"'a' is the name of a tests\.actors\.bank\.Account, not of a Dict"):
+    with pytest.raises(UsageError, match=r"'a' is the name of a tests\.framework\.bank\.Account, not of a Dict"):
         rayrdma.Dict("a")
     a, b = rayrdma.get_actor("a"), Account.options(name="b", get_if_exists=True).remote()
     wait_for(lambda: rayrdma.transaction(a.get, b.get) == [1, 9], "the timer")

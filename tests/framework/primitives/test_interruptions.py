@@ -39,7 +39,8 @@ def interrupted(call: Callable[[], Any], step: int, error: type[BaseException] =
     steps = count()
 
     def profile(frame: FrameType, event: str, _: Any) -> None:
-        ours = frame.f_globals["__name__"].startswith("rayrdma.framework")
+        module = frame.f_globals["__name__"]
+        ours = module.startswith("rayrdma.framework.") and not module.startswith("rayrdma.framework.core.")
         if ours and event in ("call", "c_return") and next(steps) == step:
             raise error
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from tests.simulation.mutants.mutant import ROOT
 
-SEARCHED = "tests/framework", "tests/framework/core", "tests/framework/storage", "tests/released"
+SEARCHED = "tests/framework", "tests/transports/blobs", "tests/released"
 MAX_FILES = 12
 TESTED_IN = {
     "executor": ("executor", "replica", "state_machine"),

@@ -12,7 +12,7 @@ from tests.simulation.mutants.mutant import ROOT
 from tests.simulation.mutants.search import is_dense
 from tests.simulation.runner import run_seed
 
-FRAMEWORK = "rayrdma/framework", "rayrdma/framework/core", "rayrdma/framework/storage"
+FRAMEWORK = "rayrdma/framework", "rayrdma/transports/blobs"
 
 
 @dataclass(frozen=True)
