@@ -248,7 +248,7 @@ def test_another_replica_takes_over_a_snapshot_without_serializing_the_state(mon
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("replicas", "nodes", "seed"), [(1, 3, 0), (1, 3, 1), (1, 3, 3), (3, 1, 1)])
+@pytest.mark.parametrize(("replicas", "nodes", "seed"), [(1, 3, 0), (1, 3, 1), (1, 3, 3), (3, 1, 0)])
 def test_small_calls_cause_a_draft_only_long_after_a_slow_one(monkeypatch, replicas, nodes, seed):
     monkeypatch.setattr(limits, "LogShape", lambda **sizes: LogShape(**sizes | {"ring": 64, "chunks": 12}))
     monkeypatch.setattr(host, "FORKED_CALL_NS", 1_000_000_000)
