@@ -133,7 +133,8 @@ class World:
                 )
                 assert deferred or error_in(first) or first == again, "P2: a command that came again has another answer"
         for (method, _, meant), decided, answer in zip(calls, batch.requests, answers, strict=True):
-            assert decided.method != REFUSE, "P1: a call is refused for no reason"
+            lacks_member = method == TRANSACTION and not {*meant[:2]} <= self.model.keys()
+            assert decided.method != REFUSE or lacks_member, "P1: a call is refused for no reason"
             if decided.method.startswith("pay") and meant[1] in suspects:  # the transaction is rolled back
                 expected = None
             elif decided.method == pool_machine.START_MOVE:
