@@ -89,11 +89,16 @@ def check_no_foreign_calls(outbox: Outbox, suspended: Iterable[bytes] = ()) -> N
     """
     due = [[*messages] for messages in outbox.due.values()]
     for data in ENCODE((due, [*outbox.timers.values()], outbox.calls.stored())), *suspended:
-        if mentions(check_no_foreign_code(data), _PICKLED_CODE):
+        if has_pickled_code(check_no_foreign_code(data)):
             raise SystemExit(
                 "a pending call or message has the bytecode of a task or a lambda; run the actor with the Python that "
                 "stored it, until that has finished or is cancelled"
             )
+
+
+def has_pickled_code(data: bytes) -> bool:
+    """Return whether a pickle contains bytecode."""
+    return mentions(data, _PICKLED_CODE)
 
 
 def dumps(value: Any) -> bytes:

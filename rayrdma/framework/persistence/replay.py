@@ -25,6 +25,7 @@ from rayrdma.framework.code.cross_version import (
     check_no_foreign_code,
     dumps,
     forbid_pickled_code,
+    has_pickled_code,
 )
 from rayrdma.framework.code.importer import BundleImporter, make_class_loader
 from rayrdma.framework.common.subprocess_call import begin_step
@@ -65,6 +66,7 @@ from rayrdma.framework.persistence.records import PYTHON_RELEASE, PYTHON_VERSION
 from rayrdma.framework.persistence.second_replay import confirm
 from rayrdma.framework.spec.settings import is_primitive_kind
 from rayrdma.framework.storage.journal import StoredState
+from rayrdma.framework.watch.guard import guard_copies
 from rayrdma.model.errors import UsageError
 from rayrdma.transports.blobs.blob import blob_in_heap
 from rayrdma.transports.blobs.pickles import join_pickle
@@ -75,6 +77,7 @@ STEP_TIMEOUT_S = 600.0
 """The timeout for loading or pickling a state, and for replaying a batch whose original duration was not stored."""
 BATCH_TIMEOUT_S, MAX_BATCH_SLOWDOWN = 120.0, 30
 """A replayed batch may take `BATCH_TIMEOUT_S`, plus `MAX_BATCH_SLOWDOWN` times its original duration."""
+OTHER_PYTHON = "the actor was restored with another version of Python"
 DROP_THERE = "run this command with the Python and the libraries that stored the actor"
 
 logger = logging.getLogger(__name__)
@@ -100,6 +103,7 @@ def replay(
         keeps_history: whether to prepare for a resulting state that cannot be pickled.
         is_check: whether the result is discarded.
     """
+    guard_copies()
     snapshot = read_snapshot(stored.state)
     if other_python := snapshot.python != PYTHON_VERSION:
         forbid_pickled_code(snapshot.kind)
@@ -119,7 +123,10 @@ def replay(
             raise SystemExit(f"{difference}; {replay_remedy(name)}")
         logger.warning("accepted for %r: %s", name, difference)
     warn_unverified(name, replayed)
-    if is_check:  # the real actor still has the calls that end below, and will run their cleanup itself
+    # The real actor of a check still has the calls that end below, and will run their cleanup itself. So will one whose
+    # restore is refused. Only an operator's command may cut a cleanup short.
+    is_requested = drops or accept
+    if is_check or (other_python and not is_requested):
         machine.execution.add_guard()
     failed_cleanup = Counter[str]()
     if isinstance(machine, LeaderlessMachine) and not is_check:
@@ -128,7 +135,7 @@ def replay(
         _drop_coroutines(machine, name, replayed.time)
     new_base_reason = ""
     if other_python:  # the base may hold code that was pickled by the other version
-        new_base_reason = "the actor was restored with another version of Python"
+        new_base_reason = OTHER_PYTHON
     elif replayed.differences():  # the tail may hold the call that has differed, and the next restore would replay it
         new_base_reason = "a replay of the actor that differed was accepted"
     try:
@@ -141,6 +148,10 @@ def replay(
         if not first:
             return replay(shape, stored, name, accept, drops, avoids_tail, keeps_history=True, is_check=is_check)
         logger.warning("%r takes no writes until a call removes a value, because %s", name, problem)
+    if not (is_requested or is_check) and (failed_cleanup or machine.execution.was_stopped):
+        raise SystemExit(
+            f"the cleanup of a waiting call or task cannot run in a restore with another Python; {_drop_remedy(name)}"
+        )
     for problem, count in failed_cleanup.items():
         times = f" ({count} times)" if count > 1 else ""
         logger.warning("%r: a cleanup block has ended early%s, so finish its work by hand: %s", name, times, problem)
@@ -171,14 +182,17 @@ def _explaining_load_errors(snapshot: Snapshot, name: str, drops: bool) -> Itera
     except FramesRefused as error:
         if snapshot.python != PYTHON_VERSION and snapshot.kind.startswith("__main__."):  # no drop would help
             raise SystemExit(FOREIGN_CODE_MESSAGE) from error
-        command = shlex.join(("rayrdma", "drop-coroutines", name))
-        remedy = f"use the version that stored it, or give up the waiting calls and tasks with `{command}`"
-        raise SystemExit(f"{error}; {DROP_THERE if drops else remedy}") from error
+        raise SystemExit(f"{error}; {DROP_THERE if drops else _drop_remedy(name)}") from error
     except MISSING_CODE_ERRORS as error:
         if not is_primitive_kind(snapshot.kind):
             raise
         # A primitive stores no class of its items, so it has used those of this job.
         raise SystemExit(explain_unloadable(error)) from error
+
+
+def _drop_remedy(name: str) -> str:
+    command = shlex.join(("rayrdma", "drop-coroutines", name))
+    return f"use the version that stored it, or give up the waiting calls and tasks with `{command}`"
 
 
 def _drop_coroutines(machine: DroppingMachine, name: str, time_ns: int) -> None:
@@ -216,9 +230,11 @@ def _first_snapshot(machine: ActorMachine, time_ns: int, new_base_reason: str, a
     moment = _new_moment(time_ns)
     # A restore ends only the calls that the exit of their callers would end.
     tickets = [each for each in scheduler.awaited_tickets() if call_record(scheduler.calls[each]).caller != SENDER]
-    # Their cleanup may do I/O, so it waits for a leader, which watches it (E7). Only a new base cannot wait for that.
     results, reason = [*scheduler.table.results], "the actor was restored without its caller"
-    tick = Tick(cancel=tickets, forget=results, reason=reason, only_cancels=not new_base_reason)
+    # Their cleanup may do I/O, so it waits for a leader, which watches it (E7). No leader can load foreign bytecode.
+    arguments = (call_record(scheduler.calls[each]).arguments for each in tickets)
+    must_end = new_base_reason == OTHER_PYTHON and any(map(has_pickled_code, arguments))
+    tick = Tick(cancel=tickets, forget=results, reason=reason, only_cancels=not must_end)
     machine.call(TICK, tick.arguments, moment)
     if new_base_reason:
         machine.force_base(moment, new_base_reason)

@@ -53,6 +53,16 @@ class LeaderlessMachine(RestoringMachine):
             self.failed_cleanup[f"{self.scheduler.name(task)} raised {' '.join(error_text(error).split()):.300}"] += 1
             raise
 
+    def eviction(self, reason: str, rounds: int = 0, force: bool = False, aborts_latest: bool = False) -> Tick:
+        self._record_waits(self.blockers() if rounds == 1 else [])
+        return super().eviction(reason, rounds, force, aborts_latest)
+
+    def _record_waits(self, tasks: list[Task]) -> None:
+        """Record the cleanups that are about to be cut short, because their tasks have survived a cancellation."""
+        for task in tasks:
+            if self.failed_cleanup is not None and self.scheduler is not None and task.cancelling():
+                self.failed_cleanup[f"{self.scheduler.name(task)} has waited after its cancellation"] += 1
+
 
 class DroppingMachine(LeaderlessMachine):
     """A `LeaderlessMachine` that loads stand-ins for the frames that it would refuse."""
@@ -144,9 +154,8 @@ class DroppingMachine(LeaderlessMachine):
             tasks = [task for task in scheduler.loop.tasks.values() if task not in periodic or task.gate is None]
             if not tasks:
                 return
+            self._record_waits(tasks if number == 1 else [])
             for task in tasks if number else ():
-                if self.failed_cleanup is not None and number == 1 and task.cancelling():
-                    self.failed_cleanup[f"{scheduler.name(task)} has waited after its cancellation"] += 1
                 # A gather ends only through its callbacks, which may be stand-ins.
                 if not isinstance(awaited := task._fut_waiter, Task | None):  # type: ignore[attr-defined]
                     asyncio.Future.cancel(awaited)
