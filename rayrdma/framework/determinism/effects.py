@@ -9,18 +9,21 @@ from collections.abc import Iterator
 from functools import partial
 from operator import is_
 from os import O_RDWR, O_WRONLY, PathLike
+from sys import _getframe
 from types import ModuleType
 from typing import Any
 
 from rayrdma.framework.core.consensus.interface import READ_MOMENT
 from rayrdma.framework.core.coroutines.event_loop.tasks import Discarded
 from rayrdma.framework.core.state_machine.context import MethodContext, current_context
+from rayrdma.framework.core.state_machine.events import get_hook
 from rayrdma.framework.determinism.callers import PER_PROCESS_WORK, CallerRule
 from rayrdma.framework.determinism.outdated_files import OUTDATED_PATHS, check_not_outdated
 from rayrdma.framework.determinism.patches import Patch
 from rayrdma.model.errors import UsageError
 
 _FILE_CHANGES = "chmod", "chown", "link", "mkdir", "remove", "removexattr", "rename", "rmdir", "setxattr", "symlink"
+_WRITE_FLAGS = O_WRONLY | O_RDWR
 _SPAWNS = "exec", "fork", "forkpty", "posix_spawn", "spawn", "system"
 EFFECTS = {
     "open": "opens a file",
@@ -55,6 +58,8 @@ def audit_patches(sys: ModuleType) -> Iterator[Patch]:
 def record_effect(event: str, args: tuple[Any, ...]) -> None:
     """The audit hook. It runs for every audited event of the process, such as each call of ``id``."""
     if event in EFFECTS:
+        if event == "open" and args[2] & _WRITE_FLAGS and not _is_harmless(event, args) and (hook := get_hook()):
+            hook.on_file_write(_getframe(1))
         if (context := current_context(None)) is not None:
             _record_in(context, event, args)
         # This comes second, so that the call is replicated by state. Other replicas may have the new file.
@@ -79,7 +84,7 @@ def _record_in(context: MethodContext, event: str, args: tuple[Any, ...]) -> Non
 def _is_harmless(event: str, args: tuple[Any, ...]) -> bool:
     if event not in ("open", "sqlite3.connect", "os.listdir", "os.scandir") or not isinstance(args[0], str | PathLike):
         return False
-    return is_harmless_path(str(args[0]), is_write=event == "open" and bool(args[2] & (O_WRONLY | O_RDWR)))
+    return is_harmless_path(str(args[0]), is_write=event == "open" and bool(args[2] & _WRITE_FLAGS))
 
 
 def is_harmless_path(path: str, is_write: bool) -> bool:

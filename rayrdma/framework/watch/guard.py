@@ -20,6 +20,8 @@ from rayrdma.framework.core.state_machine.events import set_hook
 from rayrdma.framework.core.state_machine.execution import Execution
 from rayrdma.framework.watch.garbage import LEAVES_FINALIZER, Garbage
 from rayrdma.framework.watch.hook import ProfileHook
+from rayrdma.framework.watch.known import Origin
+from rayrdma.framework.watch.outside_state import Contents, Place
 
 
 class _LeftGarbage(BaseException):
@@ -30,6 +32,24 @@ class EffectGuard(ProfileHook):
     """A hook that raises where the leader's would flag the call."""
 
     _is_freeing = False
+
+    def __init__(self, execution: Execution) -> None:
+        super().__init__(execution)
+        self._caches: dict[tuple[int, str], tuple[Place, Any, Contents]] = {}
+
+    def _on_cache(self, key: tuple[int, str], place: Place) -> None:
+        if key not in self._caches:
+            value = place.read()
+            self._caches[key] = place, value, Contents(value, Origin.USER, self._verdicts.known, with_caches=True)
+
+    def end(self) -> None:
+        """Stop watching, and give the user's caches back what they held before the guarded code reached them."""
+        self._frames.clear()
+        while self._caches:  # the latest first, because two variables may lead to one cache
+            place, value, contents = self._caches.popitem()[1]
+            if place.has_changed(value):
+                place.write(value)
+            contents.users.has_changed(undoes=True)
 
     def run(self, cls: type, function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
         # A collection would run the finalizers of unrelated objects here, and the guard would cut those short.
@@ -69,9 +89,14 @@ class EffectGuard(ProfileHook):
     def _await_setup(self, *_: Any) -> None:
         """Do nothing, for the same reason."""
 
+    def on_file_write(self, frame: FrameType) -> None:
+        self._on_unknown("opens a file for writing", frame)
+
     def _on_unknown(self, what: str, frame: FrameType) -> None:
-        if not self._is_for_method(frame):
-            return
+        if self._is_for_method(frame):
+            self._stop(what, frame)
+
+    def _stop(self, what: str, frame: FrameType) -> None:
         self._flag(what)
         self._execution.was_stopped = True
         tracer, caller = gettrace(), frame.f_back or frame
@@ -87,6 +112,14 @@ class EffectGuard(ProfileHook):
         raise Discarded(what)
 
 
+class TrialGuard(EffectGuard):
+    """A guard that lets a function start although it names something unknown, and stops it only on such a line."""
+
+    def _on_unseen(self, what: str, lines: frozenset[int], frame: FrameType) -> None:
+        self._execution.effect = ""  # the leader's hook stops looking after the first
+        ProfileHook._on_unseen(self, what, lines, frame)
+
+
 def guard_copies() -> None:
     """Give all copies of actors in this process a guard."""
-    Execution.new_guard = EffectGuard
+    Execution.new_guard, Execution.new_trial_guard = EffectGuard, TrialGuard

@@ -466,6 +466,8 @@ class ProfileHook(Hook):
             changes.expect_store()
         for key, variable in names.variables.items():
             value = variable.place.read()
+            if variable.place.origin is Origin.USER and not variable.is_compared:
+                self._on_cache(key, variable.place)
             if variable.is_compared:
                 changes.add_variable(key, variable.place, value)
             if value is None or value is MISSING:
@@ -490,6 +492,10 @@ class ProfileHook(Hook):
             self._after_import()
         return unseen
 
+    def _on_cache(self, key: tuple[int, str], place: Place) -> None:
+        """Handle a variable of the user that is a cache or holds one, before a function can change it."""
+        self._execution.has_used_cache = True
+
     def _log_own_copy(self) -> None:
         """Give all replicas this instance. If only theirs shared a part with a global, a replay would change that."""
         if (context := current_context(None)) is not None and context.is_own_copy and not self._execution.is_replay:
@@ -502,6 +508,8 @@ class ProfileHook(Hook):
         if contents is None or is_new:
             contents = Contents(value, variable.place.origin, verdicts.known, variable.is_compared)
             verdicts.contents[key] = contents
+        if contents.has_cache and variable.place.origin is Origin.USER:
+            self._on_cache(key, variable.place)
         if contents.has_iterator and not variable.is_certain:
             return contents  # each call that names it is refused, so none can have left it in the instance
         if type(value) is CACHED and (variable.is_compared or variable.place.origin is Origin.USER):

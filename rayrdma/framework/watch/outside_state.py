@@ -60,7 +60,7 @@ _TRANSPARENT = *_ALL_CONTAINERS, *_BOUND_METHODS, partial, FunctionType, CACHED
 _VALUE_MODULES = "datetime", "decimal", "fractions", "re", "uuid"
 THREAD_LOCALS = (_thread._local,)
 """A simulation replaces a global that is this class, but not the instances that the user has."""
-_HOLDER_PACKAGES = "argparse", "collections", "configparser", "csv", "sortedcontainers"
+_HOLDER_PACKAGES = "argparse", "cachetools", "collections", "configparser", "csv", "sortedcontainers"
 """Their objects only hold the user's values, and so have no caches."""
 _HELD_ATTRIBUTES = {
     "networkx.classes.graph": ("graph", "_node", "_adj", "_pred"),
@@ -149,16 +149,18 @@ class _Namespace(NamedTuple):
     Attributes:
         owner: the owner of their `Place`.
         kind: the class that may have cached properties among them.
+        is_compared: returns whether a change matters, given the name.
     """
 
     owner: Any
     kind: type
     before: dict[str, Any]
+    is_compared: Callable[[object], bool]
 
     def places(self) -> Iterator[tuple[Place, Any]]:
         for name in self.before | dict(self.owner if type(self.owner) is dict else vars(self.owner)):
             is_mode = name == "training" and hasattr(self.kind, "eval")  # code calls ``eval()`` before each inference
-            if _is_compared(name) and not (is_mode or isinstance(getattr(self.kind, name, None), cached_property)):
+            if self.is_compared(name) and not (is_mode or isinstance(getattr(self.kind, name, None), cached_property)):
                 yield Place(self.owner, name, "", Origin.USER), self.before.get(name, MISSING)
 
 
@@ -232,11 +234,15 @@ class Contents:
         users, libraries: the parts that the user owns, and those inside a library's variables or objects.
         opaque, tensors: the parts whose `summaries.fingerprint` may show a change that nothing else does.
         has_iterator: whether the user's parts include an iterator whose position cannot be read.
+        has_cache: whether a part is named like a cache. Those are recorded only ``with_caches``, to undo a trial.
         size: the number of items and attributes.
         depth: after how many lookups only immutable values remain; infinite unless all parts are plain containers.
     """
 
-    def __init__(self, value: Any, origin: Origin, known: Known, is_compared: bool = True) -> None:
+    def __init__(
+        self, value: Any, origin: Origin, known: Known, is_compared: bool = True, with_caches: bool = False
+    ) -> None:
+        self._with_caches, self.has_cache = with_caches, False
         self.value, self._origin, self._known, self._is_compared = value, origin, known, is_compared
         self._unseen_by_class: dict[type, str] = {}
         self.record()
@@ -322,7 +328,7 @@ class Contents:
         parts = self.users if owner is Origin.USER else self.libraries
         if not issubclass(kind, _ALL_CONTAINERS):
             held = self._add_object(part, parts)
-        elif self._is_compared and not (kind not in _PLAIN_CONTAINERS and is_cache(kind.__name__)):
+        elif self._is_compared and not (kind not in _PLAIN_CONTAINERS and self._skips(kind.__name__)):
             held = items_of(part)
             if issubclass(kind, _CONTAINERS):
                 parts.new_containers.append(part)
@@ -334,6 +340,16 @@ class Contents:
             held = []
         self.size += len(held) + 1
         return held, owner
+
+    def _skips(self, name: str) -> bool:
+        """Return whether to leave out a part or an attribute, because of its name."""
+        if not is_cache(name):
+            return False
+        self.has_cache = True
+        return not self._with_caches
+
+    def _compares(self, name: Any) -> bool:
+        return _is_compared(name) or (_is_variable(name) and not self._skips(name))
 
     def _is_known(self, kind: type) -> bool:
         return self._known.origin(kind.__module__) is Origin.KNOWN
@@ -355,7 +371,7 @@ class Contents:
         kind, known = type(part), self._known
         if kind is CACHED:
             return _cached_results(part, part.cache_info().currsize) if part is self.value else []
-        if issubclass(kind, type | ModuleType) or kind is known.actor_class or is_cache(kind.__name__):
+        if issubclass(kind, type | ModuleType) or kind is known.actor_class or self._skips(kind.__name__):
             return []
         if kind.__name__ == "memmap":  # a write to a file is an effect, and no change of a variable
             return []
@@ -367,7 +383,7 @@ class Contents:
             self.tensors += [part] * is_tensor(kind)
             # A computed name may lead to any variable, so naming them all does not count as advancing an iterator.
             if read is not object or type(self.value) is not Members:
-                if self._is_compared:
+                if self._is_compared and not self._with_caches:  # a summary cannot undo anything
                     (parts.checksums if cost else parts.signs).append(_Summary(read, read()))
                 self.has_iterator |= read is object and parts is self.users
                 self.size += cost
@@ -399,7 +415,7 @@ class Contents:
         return [*self._add_places(places, parts), *defaults]
 
     def _add_places(self, places: list[Place], parts: _Parts) -> list[Any]:
-        attributes = [(place, place.read()) for place in places if _is_compared(place.name)]
+        attributes = [(place, place.read()) for place in places if self._compares(place.name)]
         parts.attributes += attributes
         return [value for _, value in attributes if value is not MISSING]
 
@@ -407,8 +423,8 @@ class Contents:
         if owner is None:
             return []
         before = dict(owner if type(owner) is dict else vars(owner))
-        parts.namespaces.append(_Namespace(owner, kind, before))
-        return [value for name, value in before.items() if _is_compared(name)]
+        parts.namespaces.append(_Namespace(owner, kind, before, _is_variable if self._with_caches else _is_compared))
+        return [value for name, value in before.items() if self._compares(name)]
 
 
 class _ClassDict:
@@ -427,9 +443,13 @@ class _ClassDict:
 _slots_of: Callable[[type], list[Any]] = lru_cache(maxsize=1024)(slots_of)
 
 
+def _is_variable(name: object) -> bool:
+    return type(name) is str and not name.startswith("__")
+
+
 @lru_cache(maxsize=4096)
 def _is_compared(name: object) -> bool:
-    return type(name) is str and not name.startswith("__") and not is_cache(name)
+    return _is_variable(name) and not is_cache(str(name))
 
 
 def _dict_of(part: Any) -> dict[str, Any] | None:

@@ -47,6 +47,7 @@ from rayrdma.framework.core.state_machine.background_copy import (
     begin_copy,
     is_slow_to_pickle,
 )
+from rayrdma.framework.core.state_machine.execution import Execution
 from rayrdma.framework.core.state_machine.outbox import Outbox
 from rayrdma.framework.core.state_machine.outcomes import has_digest, state_digest
 from rayrdma.model.errors import UsageError
@@ -254,8 +255,9 @@ class BaseLayer(CommandLayer):
 
     @contextmanager
     def _restored_copy(self, base: Image) -> Iterator[tuple[Any, ReplicatedLoop]]:
-        with closing(self.blank_copy()) as copy:
-            copy.execution.add_guard()  # a task that would repeat an effect ends, so that its frames are copied
+        copy = self.blank_copy()
+        # A task that would repeat an effect ends, so that its frames are copied.
+        with copy.execution.guarding(Execution.new_guard), closing(copy):
             copy.install(base)
             assert copy.scheduler is not None
             yield copy.value, copy.scheduler.loop

@@ -34,7 +34,7 @@ from rayrdma.framework.core.executor.commands import HAS_EFFECT, Actors, MethodI
 from rayrdma.framework.core.executor.follower import LOST_RESULT
 from rayrdma.framework.core.executor.savepoint import Saved, Savepoint
 from rayrdma.framework.core.executor.stand_alone import ITSELF, SavedState, StandAloneExecutor
-from rayrdma.framework.core.executor.trial import reproduces
+from rayrdma.framework.core.executor.trial import guarding_trial, reproduces
 from rayrdma.framework.core.serde.calls import pack_exception, raised_in
 from rayrdma.framework.core.serde.instance import load_state, pack_state
 from rayrdma.framework.core.serde.values import load
@@ -364,7 +364,8 @@ class CoroutineExecutor(StandAloneExecutor):
 
     @contextmanager
     def _copy_of(self, saved: SavedState) -> Iterator[CoroutineMachine]:
-        with closing(self.machine.blank_copy()) as copy:
+        copy = self.machine.blank_copy()
+        with guarding_trial(self.machine, copy), closing(copy):
             copy.install(saved.image, partial(load_state, saved.state, type(self.machine.value)), saved.outbox)
             yield copy
 

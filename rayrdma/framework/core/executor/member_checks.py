@@ -17,7 +17,7 @@ from rayrdma.framework.core.executor.commands import (
     refusal,
 )
 from rayrdma.framework.core.executor.savepoint import Saved, Savepoint
-from rayrdma.framework.core.executor.trial import copy_for_trial, reproduces
+from rayrdma.framework.core.executor.trial import copy_for_trial, guarding_trial, reproduces
 from rayrdma.framework.core.pools.member_record import MemberRecord, read_class, read_record
 from rayrdma.framework.core.pools.member_table import (
     EXECUTE_TIMEOUT_S,
@@ -240,7 +240,9 @@ class CheckedMember:
         pool.markers.start_call(before.origin, f"the trial of {command[0]}", pool.deadline(before) + EXECUTE_TIMEOUT_S)
         try:
             value = load_state(before.state, member.use_modules())
-            return reproduces(member, command, copy_for_trial(member, value, before.mail, before.atomic), expected)
+            copy = copy_for_trial(member, value, before.mail, before.atomic)
+            with guarding_trial(member, copy):
+                return reproduces(member, command, copy, expected)
         finally:
             pool.markers.end_call()
 

@@ -48,7 +48,7 @@ from rayrdma.framework.core.executor.commands import (
 from rayrdma.framework.core.executor.deferred_digest import digest_with_cost
 from rayrdma.framework.core.executor.executor import Executor, estimate_lifetime_ns
 from rayrdma.framework.core.executor.savepoint import Saved, Savepoint
-from rayrdma.framework.core.executor.trial import copy_for_trial, reproduces
+from rayrdma.framework.core.executor.trial import copy_for_trial, guarding_trial, reproduces
 from rayrdma.framework.core.inspection.calls import read_calls
 from rayrdma.framework.core.inspection.state import read_state
 from rayrdma.framework.core.pools.markers import ExecutionMarkers
@@ -277,7 +277,8 @@ class StandAloneExecutor(Executor):
         machine = self.machine
         value = load_state(before.state, type(self.machine.value))
         copy = copy_for_trial(machine, value, before.outbox, isinstance(machine, AtomicMachine))
-        return reproduces(machine, command, copy, expected)
+        with guarding_trial(machine, copy):
+            return reproduces(machine, command, copy, expected)
 
     def copy_for_trial(self, info: MethodInfo, actor: str, command: Call) -> Callable[[StateDigester], bool]:
         return partial(self._reproduces, command, self._save()._replace(image=self._savepoint_image()))

@@ -6,7 +6,7 @@ the same differences.
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from itertools import chain, repeat
 from operator import indexOf
 from typing import Any
@@ -15,6 +15,7 @@ from rayrdma.framework.core.consensus.interface import Call
 from rayrdma.framework.core.serde.sets import MAX_SEARCHED_PARTS, sets_in
 from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
 from rayrdma.framework.core.state_machine.atomic import AtomicMachine
+from rayrdma.framework.core.state_machine.execution import Execution
 from rayrdma.framework.core.state_machine.outbox import Outbox
 from rayrdma.framework.core.state_machine.outcomes import StateDigester, state_digest
 
@@ -33,6 +34,15 @@ def copy_for_trial(actor: ActorMachine, value: Any, outbox: bytes, is_atomic: bo
     return copy
 
 
+def guarding_trial(actor: ActorMachine, copy: ActorMachine) -> AbstractContextManager[None]:
+    """Return the context in which to use a copy of an actor.
+
+    A command that has filled a cache may take another branch when it is repeated, or count a hit that never was.
+    """
+    may_use_cache = actor.execution.has_used_cache or not actor.execution.is_first  # only a leader watches
+    return copy.execution.guarding(Execution.new_trial_guard if may_use_cache else None)
+
+
 def reproduces(actor: ActorMachine, call: Call, copy: ActorMachine, expected: StateDigester) -> bool:
     """Return whether a command that ``actor`` has just executed leaves the same state when a copy replays it.
 
@@ -46,12 +56,17 @@ def reproduces(actor: ActorMachine, call: Call, copy: ActorMachine, expected: St
     for each, original in zip(sets, chain(originals, repeat(set())), strict=False):
         if id(each) not in shared:
             reorder(each, original)
-    copy.execution = actor.execution
+    own, execution = copy.execution, actor.execution
+    copy.execution = execution
     copy.identity = actor.identity
     copy.actor_id = actor.actor_id  # the copy must be refused whatever a pooled actor is refused
-    with actor.execution.replaying():
-        copy.call(*call)
-        if actor.execution.input_difference(call[2].inputs):
+    with execution.replaying():
+        outer_guard, execution.guard = execution.guard, own.guard
+        try:
+            copy.call(*call)
+        finally:
+            execution.guard = outer_guard
+        if own.was_stopped or execution.input_difference(call[2].inputs):
             return False
     return state_digest(copy.digest) == expected() or not expected()
 

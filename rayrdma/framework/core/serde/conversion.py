@@ -9,7 +9,7 @@ from __future__ import annotations
 import pickle
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import fields, is_dataclass
 from enum import Enum
@@ -18,7 +18,7 @@ from inspect import getattr_static, getclosurevars
 from io import BytesIO
 from traceback import extract_tb
 from types import FunctionType, MethodType
-from typing import Any
+from typing import Any, TypeAlias
 from weakref import WeakSet
 
 from rayrdma.framework.core.coroutines.event_loop.origins import name_of
@@ -41,6 +41,10 @@ from rayrdma.framework.core.serde.script_classes import (
 )
 from rayrdma.framework.core.serde.state import PICKLED_TYPES, state_pieces
 from rayrdma.model.errors import UsageError
+
+MigrationCheck: TypeAlias = Callable[[Any, Any], Any]
+"""Calls the ``migrate`` of a class with an old state."""
+_MIGRATION_CHECK: ContextVar[MigrationCheck | None] = ContextVar("what watches migrate", default=None)
 
 
 class SerializedInstance:
@@ -135,8 +139,19 @@ def _may_change(kind: type) -> bool:
 
 
 def call_migrate(kind: Any, old: Any) -> Any:
-    """Call a class's ``migrate``. By this frame, the check for its effects knows it under any name."""
-    return kind.migrate(old)
+    """Call a class's ``migrate``."""
+    check = _MIGRATION_CHECK.get()
+    return kind.migrate(old) if check is None else check(kind, old)
+
+
+@contextmanager
+def migrating_through(check: MigrationCheck | None) -> Iterator[None]:
+    """Leave each `call_migrate` in the ``with`` block to a function that watches it, if there is one."""
+    token = _MIGRATION_CHECK.set(check)
+    try:
+        yield
+    finally:
+        _MIGRATION_CHECK.reset(token)
 
 
 def uses_migrate(value: Any, kind: type) -> bool:

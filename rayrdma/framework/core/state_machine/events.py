@@ -52,6 +52,9 @@ class Hook:
     def on_builtin(self, function: Any) -> None:
         """Handle the call of a compiled function or method."""
 
+    def on_file_write(self, frame: FrameType) -> None:
+        """Handle the opening of a file for writing, which only an audit event tells from a read."""
+
     def on_lost(self) -> None:
         """Handle the end of a run during which this hook was removed or replaced."""
 

@@ -8,6 +8,7 @@ from enum import Enum, auto
 from typing import Any, ClassVar, Protocol
 
 from rayrdma.framework.core.consensus.entries import StepInputs
+from rayrdma.framework.core.serde.conversion import MigrationCheck
 from rayrdma.framework.core.serde.digest import WorkMeter
 from rayrdma.framework.core.state_machine.outside_calls import CallNews
 from rayrdma.framework.core.state_machine.step_inputs import InputCursor
@@ -98,6 +99,13 @@ class Watch(Protocol):
         """Undo what the command has changed outside the instance. Return the first change with its remedy, if any."""
 
 
+class Guard(Watch, Protocol):
+    """A watch that stops the user's code before it reaches anything unknown, and sets `Execution.was_stopped`."""
+
+    def end(self) -> None:
+        """Stop watching, and give the user's caches back what they held before the guarded code reached them."""
+
+
 class Execution:
     """The record of the call that a state machine is executing. All members of a pool share one.
 
@@ -133,10 +141,15 @@ class Execution:
         launcher: starts the calls to Ray; None if this process runs no replica.
         watch: None, unless the leader is executing a user's command.
         guard: watches the replays of a copy that will be discarded; None for any other state machine.
+        has_used_cache: whether a watched call has ever reached one of the user's caches, which rule E8 exempts.
         new_guard: creates such a guard; None if this process runs no replica.
+        new_trial_guard: creates one that stops no more than the leader's watch would flag; None likewise.
+        check_migration: calls ``migrate``, and raises UsageError if that may have an effect; None likewise.
     """
 
-    new_guard: ClassVar[Callable[[Execution], Watch] | None] = None
+    new_guard: ClassVar[Callable[[Execution], Guard] | None] = None
+    new_trial_guard: ClassVar[Callable[[Execution], Guard] | None] = None
+    check_migration: ClassVar[MigrationCheck | None] = None
 
     __slots__ = (
         "acting_message",
@@ -150,6 +163,7 @@ class Execution:
         "guard",
         "has_started_calls",
         "has_started_thread",
+        "has_used_cache",
         "is_by_state",
         "is_first",
         "is_muted",
@@ -192,11 +206,22 @@ class Execution:
         self.has_started_thread = False
         self.launcher: Launcher | None = None
         self.watch: Watch | None = None
-        self.guard: Watch | None = None
+        self.guard: Guard | None = None
+        self.has_used_cache = False
 
     def add_guard(self) -> None:
         """Stop the user's code from now on before it reaches anything unknown."""
         self.guard = Execution.new_guard and Execution.new_guard(self)
+
+    @contextmanager
+    def guarding(self, new_guard: Callable[[Execution], Guard] | None) -> Iterator[None]:
+        """Guard a copy during the ``with`` block, so that it leaves no trace outside itself, not even in a cache."""
+        guard = self.guard = new_guard and new_guard(self)
+        try:
+            yield
+        finally:
+            if guard is not None:
+                guard.end()
 
     def ends_delivery(self, number: int) -> bool:
         """Return whether the leader's command ends with the message that has just run.

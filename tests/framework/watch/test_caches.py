@@ -1,0 +1,113 @@
+"""A call that is repeated on a copy leaves no trace in the user's caches, so results equal those of a plain actor."""
+
+import os
+import sys
+import types
+
+import pytest
+
+import rayrdma
+from rayrdma.testing import SimulatedCluster
+
+SOURCE = """
+import asyncio, collections, os
+
+cache_misses = cache_hits = 0
+_user_cache, _seen_cache, _squares_cache = {}, set(), {}
+_ordered_cache = collections.OrderedDict()
+
+
+class Cache:
+    def __init__(self):
+        self.uses = 0
+
+
+class Settings:
+    def __init__(self):
+        self.cached_visits = collections.Counter()
+
+
+STORE, SETTINGS = Cache(), Settings()
+
+
+def count_hit():
+    global cache_hits
+    cache_hits += 1
+
+
+class Visits:
+    memo_count = 0
+
+    def __init__(self):
+        self.calls = 0
+
+    def number(self, n):
+        global cache_misses
+        cache_misses += 1
+        return cache_misses
+
+    def nested(self, n):
+        user = _user_cache.setdefault("user", {"visits": 0})
+        user["visits"] += 1
+        return user["visits"]
+
+    def ordered(self, n):
+        _ordered_cache["user"] = _ordered_cache.pop("user", 0) + 1
+        return _ordered_cache["user"]
+
+    def instance(self, n):
+        STORE.uses += 1
+        return STORE.uses
+
+    def attribute(self, n):
+        SETTINGS.cached_visits["user"] += 1
+        return SETTINGS.cached_visits["user"]
+
+    def in_class(self, n):
+        type(self).memo_count += 1
+        return self.memo_count
+
+    def hits(self, n):
+        if n in _squares_cache:
+            count_hit()
+        _squares_cache[n] = n * n
+        return n + cache_hits
+
+    def report(self, n, file):
+        if n in _seen_cache:
+            os.write(file, b"a duplicate")
+        _seen_cache.add(n)
+
+
+class AsyncVisits(Visits):
+    async def waiting(self, n):
+        global cache_misses
+        cache_misses += 1
+        await asyncio.sleep(0.01)
+        return cache_misses
+"""
+FORMS = "number", "nested", "ordered", "instance", "attribute", "in_class", "hits"
+
+
+def load(monkeypatch):
+    """Return a new module. All simulated replicas share it, so these tests use only one."""
+    monkeypatch.setitem(sys.modules, "visits", module := types.ModuleType("visits"))
+    exec(compile(SOURCE, "visits.py", "exec"), vars(module))
+    return module
+
+
+@pytest.mark.parametrize(
+    ("kind", "method"), [*(("Visits", each) for each in FORMS), ("AsyncVisits", "number"), ("AsyncVisits", "waiting")]
+)
+def test_a_trial_leaves_a_cache_as_it_was(kind, method, monkeypatch):
+    with SimulatedCluster():
+        actor = rayrdma.replicated(replicas=1)(getattr(load(monkeypatch), kind)).remote()
+        assert [getattr(actor, method)(n) for n in range(1, 10)] == [*range(1, 10)]
+
+
+def test_a_trial_does_no_io_in_the_branch_for_a_hit(tmp_path, monkeypatch):
+    with SimulatedCluster(), (tmp_path / "reports").open("w") as file:
+        actor = rayrdma.replicated(replicas=1)(load(monkeypatch).Visits).remote()
+        for n in range(5):
+            actor.report(n, file.fileno())
+        assert os.fstat(file.fileno()).st_size == 0
