@@ -101,7 +101,7 @@ MOVED_MODULES = {
     "actors.objects.storing": "framework.persistence.ownership",
     "actors.objects.together": "framework.api.transactions",
     "actors.objects.turns": "framework.caller.remote.channel",
-    "actors.objects.upgrade_trial": "framework.code.upgrade_dry_run",
+    "actors.objects.upgrade_trial": "framework.hosting.upgrade_dry_run",
     "actors.objects.upgrading": "framework.api.upgrade",
     "actors.omega": "system.process.omega",
     "actors.ray_private": "system.ray_support.ray_private",

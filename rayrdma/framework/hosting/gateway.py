@@ -25,12 +25,12 @@ import rayrdma.version
 from rayrdma.framework.caller.sessions.blocking import LogClient
 from rayrdma.framework.caller.sessions.placement_dialers import RelocatingDialer
 from rayrdma.framework.code.importer import BundleImporter
-from rayrdma.framework.code.upgrade_dry_run import dry_run_upgrade
 from rayrdma.framework.common import background_failures
 from rayrdma.framework.common.ray_tasks import ray_method
 from rayrdma.framework.core.consensus.interface import CodeUnavailable
 from rayrdma.framework.core.inspection.records import CallInfo
 from rayrdma.framework.hosting.status_collection import collect_status, query_replicas
+from rayrdma.framework.hosting.upgrade_dry_run import dry_run_upgrade
 from rayrdma.framework.node.errors import ActorStopped, DirectoryGone
 from rayrdma.framework.node.heartbeats import Priority
 from rayrdma.framework.node.log_directory import LogDirectory
@@ -228,7 +228,7 @@ class Gateway:
     def try_upgrade(self, arguments: bytes, state: bytes, timeout: float) -> int | bytes | str:
         """Dry-run an upgrade of a snapshot on this node. Return the new state's digest, an exception or a reason.
 
-        ``code/upgrade_dry_run.py`` defines the arguments and the result.
+        ``upgrade_dry_run.py`` defines the arguments and the result.
         """
         return dry_run_upgrade(self._spec.code, arguments, state, timeout, self._name)
 

@@ -19,9 +19,11 @@ from rayrdma.framework.core.pools.markers import ExecutionMarkers
 from rayrdma.framework.core.pools.pool_machine import Pool
 from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
 from rayrdma.framework.core.state_machine.atomic import AtomicMachine
+from rayrdma.framework.core.state_machine.execution import Execution
 from rayrdma.framework.core.state_machine.identity import identity_of
 from rayrdma.framework.spec.actor_spec import ActorSpec
 from rayrdma.framework.watch.guard import guard_copies
+from rayrdma.framework.watch.migration import migrate_without_effects
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.system.steady_clock import monotonic_ns
@@ -58,6 +60,7 @@ def build_machine(
             "actor; install the version of rayrdma that created the actor"
         )
     guard_copies()
+    Execution.check_migration = migrate_without_effects
     first = spec.first if blobs is None else moved_into(spec.first, blobs.put)
     if spec.is_pool:
         if not isinstance(modules, BundleImporter):

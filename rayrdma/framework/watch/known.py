@@ -89,7 +89,7 @@ _UNKNOWN_NAMES = frozenset(
     {"builtins.input", "builtins.breakpoint", "sys.setprofile", "sys.settrace", "gc.get_objects"}
     | {"time.clock_gettime", "time.clock_gettime_ns"}
 )
-_INTERNAL_NAMES = frozenset(
+INTERNAL_NAMES = frozenset(
     {"builtins.id", "builtins.set.pop", "_thread.get_ident", "posix.cpu_count", "posix.sched_getaffinity"}
     | {"posix.get_terminal_size", "sys.getrefcount"}
 )
@@ -152,14 +152,14 @@ class Known:
         package = package_of(name).lstrip("_")
         if package in self._vouched:
             return True
-        if name in _UNKNOWN_NAMES or name in _INTERNAL_NAMES or name.startswith(_UNKNOWN_PARTS) or is_unpatched(name):
+        if name in _UNKNOWN_NAMES or name in INTERNAL_NAMES or name.startswith(_UNKNOWN_PARTS) or is_unpatched(name):
             return False
         is_standard = package.partition("_")[0] in _STANDARD_MODULES and package_of(name) in sys.stdlib_module_names
         return is_standard or name.startswith(_KNOWN_NAMES) or self._is_listed(name) or package == "rayrdma"
 
     def allows(self, name: str, caller: object) -> bool:
         """Return whether an unknown compiled function is harmless, given the name of the module that calls it."""
-        is_internal = name in _INTERNAL_NAMES and self.origin(caller) is Origin.KNOWN
+        is_internal = name in INTERNAL_NAMES and self.origin(caller) is Origin.KNOWN
         return is_internal or package_of(str(caller)) in self._vouched
 
     def unseen_name(self, value: Any) -> str:

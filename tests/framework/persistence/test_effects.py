@@ -2,13 +2,20 @@
 
 import asyncio
 import contextlib
+import ctypes
+import gc
+import hashlib
 import logging
+import os
 import socket
 import sqlite3
 import subprocess
 import tempfile
 import time
 import uuid
+import warnings
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from unittest.mock import DEFAULT, patch
 
@@ -24,6 +31,7 @@ from tests.simulation.test_execution_rules import install
 
 SHARED = {"count": 0}
 ITEMS = 8
+MIGRATION_EFFECTS = "file", "caught", "process", "database", "socket", "descriptor", "thread", "compiled"
 
 
 def write(path, line):
@@ -132,30 +140,45 @@ def test_a_slow_storage_lets_a_restore_repeat_only_the_io_in_flight(path, how):
     assert repeats_after_a_restart(path, how, 0.2, ITEMS - 2, 0.001) <= 1
 
 
+def have_effect(how, path):
+    if how == "file":
+        write(f"{path}.new", "migrated")
+    elif how == "caught":
+        with contextlib.suppress(BaseException):
+            write(path, "migrated")
+    elif how == "process":
+        subprocess.check_call(["sh", "-c", 'echo migrated >> "$0"', path])
+    elif how == "database":
+        sqlite3.connect(path)
+    elif how == "socket":
+        with socket.socket(socket.AF_UNIX) as client:
+            client.connect(path)
+    elif how == "descriptor":
+        os.write(int(Path(path).with_name("descriptor").read_text()), b"migrated")
+    elif how == "thread":
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(write, path, "migrated")
+    elif how == "compiled":
+        ctypes.CDLL(None).truncate(path.encode(), 1)
+
+
 class Migrating(Looping):
     @classmethod
     def convert(cls, old):
         new = cls.__new__(cls)
         vars(new).update(old)
         how = Path(old["path"]).with_name("how").read_text()
-        if how == "file":
-            write(new.path, "migrated")
-        elif how == "caught":
-            with contextlib.suppress(Exception):
-                write(new.path, "migrated")
-        elif how == "process":
-            subprocess.run(["sh", "-c", 'echo migrated >> "$0"', new.path], check=True)
-        elif how == "database":
-            sqlite3.connect(new.path)
-        elif how == "socket":
-            with socket.socket(socket.AF_UNIX) as client:
-                client.connect(new.path)
+        if how != "pure":
+            have_effect(how, new.path)
         else:
             import colorsys  # noqa: F401
 
             print("migrating", uuid.uuid4(), time.time())
             logging.getLogger(__name__).warning("migrating")
-            tempfile.TemporaryFile().close()
+            with tempfile.TemporaryFile() as file, tempfile.NamedTemporaryFile() as named:
+                file.write(b"a")
+                named.write(b"a")
+            assert all((id(new), os.listdir(Path(new.path).parent), Path(new.path).exists()))
             new.written = len(how)
         return new
 
@@ -169,19 +192,20 @@ class Pooled(Writer):
 @pytest.mark.slow
 @pytest.mark.parametrize("form", ["idle", "waiting", "pool"])
 def test_a_migration_may_read_a_file_but_have_no_effect(path, form):
-    with SimulatedCluster() as cluster:
+    with SimulatedCluster() as cluster, path.open("a") as file:
+        path.with_name("descriptor").write_text(str(file.fileno()))
         actor = create(Writer, path, pool="pool") if form == "pool" else create(Waiting, path)
         new_class = Pooled if form == "pool" else MigratingWaiter
         if form == "waiting":
             actor.start("nothing")
-        for how in ("file", "caught", "process", "database", "socket") if form == "idle" else ("caught",):
+        for how in MIGRATION_EFFECTS if form == "idle" else ("caught", "descriptor"):
             path.with_name("how").write_text(how)
             with pytest.raises(rayrdma.UsageError, match=r"^nothing was upgraded, because migrate .*; do that in a"):
                 actor.upgrade(new_class, let_finish=form == "waiting")
         path.with_name("how").write_text("pure")
         actor.upgrade(new_class)
         cluster.restart()
-        assert (actor.count()[0], lines(path)) == (4, [])
+        assert (actor.count()[0], lines(path), path.with_suffix(".new").exists()) == (4, [], False)
 
 
 class Waiting(Writer):
@@ -196,6 +220,17 @@ class Waiting(Writer):
                 write_in_step(self.path, "cleaned")
             elif how == "async step":
                 await write_in_async_step(self.path, "cleaned")
+            elif how == "direct":
+                write(self.path, "cleaned")
+
+    async def wait_with(self, how, function):
+        await self.wait(how)
+
+    async def wait_with_hasher(self):
+        await asyncio.sleep(0.1)  # it cannot run again
+        hasher = hashlib.sha256()  # nor can its frame be copied
+        await self.wait("async step")
+        return hasher.digest()
 
     async def forever(self):
         try:
@@ -209,37 +244,70 @@ class MigratingWaiter(Waiting):
     migrate = vars(Migrating)["migrate"]
 
 
-@pytest.mark.parametrize(
-    ("operation", "how", "problem"),
-    [
-        ("drop", "step", "a call of Waiting.wait raised"),
-        ("drop", "periodic", "the background task forever raised"),
-        ("drop", "async step", "a call of Waiting.wait has waited"),
-        ("drop", "nothing", ""),
-        ("other Python", "step", "a call of Waiting.wait raised"),
-    ],
-)
-def test_cleanup_that_ends_early_without_a_leader_is_reported(path, caplog, operation, how, problem):
-    def call():
+def lose_power_during(cluster, call, afterwards):
+    def wait():
         with contextlib.suppress(ActorDiedError, rayrdma.RayrdmaError):
-            actor.start(how) if how == "periodic" else actor.wait(how)
+            call()
 
-    def restore():
+    def restart():
         cluster.advance(2)
         cluster._world.lose_power()
         cluster._world.kernel.sleep(30)
         cluster._world.start_cluster()
-        if operation == "drop":
-            backups.drop_coroutines(*cluster._replicas.storage_paths, "actor")
-        else:
-            with patch.multiple(
-                replay, PYTHON_VERSION="3.10", forbid_pickled_code=DEFAULT, _check_only_own_code=DEFAULT
-            ):
-                actor.count()
+        afterwards()
+
+    cluster.run(wait, restart)
+
+
+def with_another_python():
+    return patch.multiple(replay, PYTHON_VERSION="3.10", forbid_pickled_code=DEFAULT, _check_only_own_code=DEFAULT)
+
+
+@pytest.mark.parametrize("how", ["step", "async step", "direct"])
+def test_a_restore_with_another_python_leaves_the_cleanup_to_the_leader(path, how):
+    def restore():
+        with with_another_python():
+            actor.count()
 
     with SimulatedCluster() as cluster:
         actor = create(Waiting, path)
-        cluster.run(call, restore)
+        lose_power_during(cluster, partial(actor.wait, how), restore)
+        cluster.advance(2)
+        assert lines(path) == ["cleaned"]
+
+
+@pytest.mark.parametrize("how", ["step", "direct", "blocked"])
+def test_it_is_refused_if_no_leader_can_load_that_call(path, how):
+    def restore():
+        with with_another_python(), pytest.raises(rayrdma.RayrdmaError, match=r"the cleanup .* drop-coroutines actor"):
+            actor.count()
+        assert lines(path) == []
+
+    with SimulatedCluster() as cluster:
+        actor = create(Waiting, path)
+        call = actor.wait_with_hasher if how == "blocked" else partial(actor.wait_with, how, lambda: None)
+        lose_power_during(cluster, call, restore)
+        actor.count()
+        cluster.advance(2)
+        assert lines(path) == ["cleaned"]
+
+
+@pytest.mark.parametrize(
+    ("how", "problem"),
+    [
+        ("step", "a call of Waiting.wait raised"),
+        ("periodic", "the background task forever raised"),
+        ("async step", "a call of Waiting.wait has waited"),
+        ("nothing", ""),
+    ],
+)
+def test_cleanup_that_ends_early_without_a_leader_is_reported(path, caplog, how, problem):
+    def drop():
+        backups.drop_coroutines(*cluster._replicas.storage_paths, "actor")
+
+    with SimulatedCluster() as cluster:
+        actor = create(Waiting, path)
+        lose_power_during(cluster, partial(actor.start if how == "periodic" else actor.wait, how), drop)
     reported = {text.partition("by hand: ")[2] for text in caplog.messages if "has ended early" in text}
     assert [text[: len(problem)] for text in reported] == [problem] * bool(problem)
 
@@ -303,12 +371,18 @@ def test_a_mutant_is_caught(mutant, path, caplog, monkeypatch):
         "piled_ticks": (test_a_slow_storage_lets_a_restore_repeat_only_the_io_in_flight, "task"),
         "migration": (test_a_migration_may_read_a_file_but_have_no_effect, "idle"),
         "pooled_migration": (test_a_migration_may_read_a_file_but_have_no_effect, "pool"),
-        "failed_cleanup": (reports_cleanup, caplog, "drop", "step", "a call of Waiting.wait raised"),
-        "waiting_cleanup": (reports_cleanup, caplog, "drop", "async step", "a call of Waiting.wait has waited"),
+        "failed_cleanup": (reports_cleanup, caplog, "step", "a call of Waiting.wait raised"),
+        "waiting_cleanup": (reports_cleanup, caplog, "async step", "a call of Waiting.wait has waited"),
+        "cut_cleanup": (test_it_is_refused_if_no_leader_can_load_that_call, "step"),
+        "unguarded_cleanup": (test_it_is_refused_if_no_leader_can_load_that_call, "direct"),
+        "evicted_cleanup": (test_it_is_refused_if_no_leader_can_load_that_call, "blocked"),
+        "opened_file": (test_a_migration_may_read_a_file_but_have_no_effect, "idle"),
         "refused_commit": (test_a_refused_transaction_says_whether_it_has_done_io,),
         "retried_transaction": (test_a_transaction_that_moves_a_member_out_is_not_run_again,),
         "finalizer": (test_a_pooled_finalizer_leaves_the_globals_of_other_members, caplog, Leaving),
     }[mutant.told_by]
     install(Mutant(mutant.name, "", mutant.edits), monkeypatch)
-    with pytest.raises((AssertionError, pytest.fail.Exception)):
-        test(path, *args)
+    with warnings.catch_warnings(action="ignore", category=ResourceWarning):  # the guard lets no file be closed
+        with pytest.raises((AssertionError, pytest.fail.Exception)):
+            test(path, *args)
+        gc.collect()

@@ -11,17 +11,17 @@ from __future__ import annotations
 import pickle
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from itertools import accumulate
 from typing import Any, Protocol, TypeAlias
 
 from msgspec.structs import replace
 
-from rayrdma.framework.core.carry_over.migration_effects import refusing_effects
 from rayrdma.framework.core.consensus.interface import READ_MOMENT, BackgroundCall, CodeUnavailable, Moment
 from rayrdma.framework.core.pools.markers import ExecutionMarkers
 from rayrdma.framework.core.pools.member_record import MemberRecord, PooledClass, pooled_class_key, read_class
 from rayrdma.framework.core.serde.calls import MISSING_CODE_ERRORS, may_import
+from rayrdma.framework.core.serde.conversion import migrating_through
 from rayrdma.framework.core.serde.instance import load_state, pack_loadable_state, pack_state
 from rayrdma.framework.core.serde.instance import own_class as own_class  # stored pickles refer to it in this module
 from rayrdma.framework.core.serde.script_classes import explain_unloadable
@@ -254,7 +254,8 @@ class Member(ExecutionUnit):
         # Check this before the import, because a pool keeps its modules, which would hold the wrong files.
         if not self.execution.is_replay and isinstance(loader := self._loader(), ShippedVersions):
             loader.check_versions(self.pooled.code, read_class(version).code)
-        with nullcontext() if self.execution.is_replay else refusing_effects():  # a logged upgrade must not fail
+        check = None if self.execution.is_replay else Execution.check_migration  # a logged upgrade must not fail
+        with migrating_through(check):
             value = self._convert_state(version, trial=not self.execution.is_replay)
         self._load_version(version)
         self.set_checkpoint(pack_state(value))

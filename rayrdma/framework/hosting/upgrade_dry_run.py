@@ -7,11 +7,13 @@ from functools import partial
 from rayrdma.framework.code.bundle import ClassCode
 from rayrdma.framework.code.importer import BundleImporter, make_class_loader
 from rayrdma.framework.common.subprocess_call import call_in_subprocess
-from rayrdma.framework.core.carry_over.migration_effects import refusing_effects
 from rayrdma.framework.core.consensus.interface import NO_STATE, UPGRADE, Moment
 from rayrdma.framework.core.coroutines.machine import CoroutineMachine
 from rayrdma.framework.core.serde.calls import pack_exception
+from rayrdma.framework.core.serde.conversion import migrating_through
 from rayrdma.framework.core.serde.values import load
+from rayrdma.framework.watch.guard import guard_copies
+from rayrdma.framework.watch.migration import migrate_without_effects
 from rayrdma.model.errors import UsageError
 from rayrdma.version import FORMAT
 
@@ -43,11 +45,12 @@ def dry_run_upgrade(
 
 
 def _run_upgrade(first: ClassCode, arguments: bytes, state: bytes, name: str) -> int | bytes | str:
+    guard_copies()
     load_version = make_class_loader(BundleImporter(name), first)
     machine = CoroutineMachine(None, load=load_version, version=NO_STATE)
     machine.restore(state)
     try:
-        with refusing_effects():
+        with migrating_through(migrate_without_effects):
             outcome = machine.try_upgrade(arguments, DRY_RUN_MOMENT)
     except UsageError as error:
         return pack_exception(error)
