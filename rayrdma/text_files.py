@@ -43,6 +43,9 @@ def decode_text(content: bytes, file: Path) -> str:
     except UnicodeDecodeError as error:
         line = error.object.count(b"\n", 0, error.start) + 1
         raise UsageError(f"line {line} of {file} is not valid {error.encoding.upper()}; save it as UTF-8") from error
+    # UTF-16 that is appended to a UTF-8 file, as by ``>>`` in Windows PowerShell, is valid UTF-8 with extra lines.
+    if "\0" in text:
+        raise UsageError(f"{file} is binary, or mixes UTF-16 with another encoding; save it as UTF-8")
     # Concatenated files have byte order marks at the start of later lines too. A mark inside a line is kept.
     return re.sub("^\ufeff+", "", text.replace("\r\n", "\n").replace("\r", "\n"), flags=re.MULTILINE)
 

@@ -34,6 +34,7 @@ def test_text_is_read_as_it_was_meant(content: bytes, tmp_path: Path) -> None:
         ("a\nZürich,1\nc".encode("latin-1"), r"line 2 of .*in.txt is not valid UTF-8; save it as UTF-8"),
         (b"\xff\xfe\x00", r"line 1 of .*in.txt is not valid UTF-16"),
         (b"\xef\xbb\xbfa\n\xfc", "line 2 of .*in.txt is not valid UTF-8"),
+        (b"a\r\nb\r\n" + "c\r\n".encode("utf-16-le"), "in.txt is binary, or mixes UTF-16 with another encoding"),
     ],
 )
 def test_what_is_no_text_is_named(content: bytes, said: str, tmp_path: Path) -> None:

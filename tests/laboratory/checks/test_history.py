@@ -98,7 +98,7 @@ def test_one_line_says_which_line_is_wrong(tmp_path: Path, lines: list[str], num
 @pytest.mark.parametrize("content", [b"\x00" * 100, HEADER.encode() + b"\n\xff\n"])
 def test_what_is_no_text(tmp_path: Path, content: bytes) -> None:
     (tmp_path / "bad").write_bytes(content)
-    with pytest.raises(UsageError, match=r"bad(, line 1: this is not a history file| is not valid UTF-8)"):
+    with pytest.raises(UsageError, match=r"bad is (binary|not valid UTF-8)"):
         read_history(tmp_path / "bad")
 
 
