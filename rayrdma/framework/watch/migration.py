@@ -20,6 +20,16 @@ _READS = frozenset(
     f"posix.{name}" for name in ("access", "fstat", "getcwd", "listdir", "lstat", "readlink", "scandir", "stat")
 )
 _READING_CLASSES = "posix.DirEntry.", "posix.ScandirIterator."
+_HARMLESS = (
+    *("numpy.fromfile", "pyarrow._csv.read_csv", "pyarrow._json.read_json", "os._Environ.", "platform."),
+    *("socket.gethostname", "threading.Event.__init__", "threading.Event.is_set"),
+)
+"""The beginnings of the names of other unknown functions that have no effect. What they call is still judged."""
+_READERS = frozenset(
+    {"pandas.io.parquet.read_parquet", "pyarrow.parquet.core.read_table"}
+    | {"pandas.io.feather_format.read_feather", "pyarrow.feather.read_table", "pyarrow.feather.read_feather"}
+)
+"""These only read, but through classes that can also write."""
 
 
 class _MigrationGuard(TrialGuard):
@@ -37,10 +47,16 @@ class _MigrationGuard(TrialGuard):
         if not (is_read or (isinstance(owner, IOBase) and _is_input_or_temporary(owner))):
             super()._judge_builtin(frame, function)
 
+    def _on_unknown(self, what: str, frame: FrameType) -> None:
+        if not what.partition(" ")[2].startswith(_HARMLESS):  # the name follows a verb
+            super()._on_unknown(what, frame)
+
     def _is_for_method(self, frame: FrameType) -> bool:
         caller: FrameType | None = frame
         while caller is not None and not self._is_users(caller):
-            if caller.f_globals.get("__name__") == "tempfile":  # each process has temporary files of its own
+            if (module := caller.f_globals.get("__name__")) == "tempfile":  # each process has its own temporary files
+                return False
+            if f"{module}.{caller.f_code.co_qualname}" in _READERS:
                 return False
             caller = caller.f_back
         return super()._is_for_method(frame)

@@ -7,10 +7,12 @@ import gc
 import hashlib
 import logging
 import os
+import platform
 import socket
 import sqlite3
 import subprocess
 import tempfile
+import threading
 import time
 import uuid
 import warnings
@@ -19,6 +21,7 @@ from functools import partial
 from pathlib import Path
 from unittest.mock import DEFAULT, patch
 
+import numpy as np
 import pytest
 from ray.exceptions import ActorDiedError
 
@@ -179,6 +182,8 @@ class Migrating(Looping):
                 file.write(b"a")
                 named.write(b"a")
             assert all((id(new), os.listdir(Path(new.path).parent), Path(new.path).exists()))
+            assert all((dict(os.environ), platform.python_version(), socket.gethostname(), threading.Event()))
+            assert np.fromfile(Path(new.path).with_name("how"), "u1").size == len(how)
             new.written = len(how)
         return new
 
