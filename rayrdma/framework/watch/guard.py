@@ -31,20 +31,24 @@ class _LeftGarbage(BaseException):
 class EffectGuard(ProfileHook):
     """A hook that raises where the leader's would flag the call."""
 
-    _is_freeing = False
+    _is_freeing = _has_large_cache = False
 
     def __init__(self, execution: Execution) -> None:
         super().__init__(execution)
         self._caches: dict[tuple[int, str], tuple[Place, Any, Contents]] = {}
 
     def _on_cache(self, key: tuple[int, str], place: Place) -> None:
-        if key not in self._caches:
+        if key not in self._caches and not self._has_large_cache:
             value = place.read()
-            self._caches[key] = place, value, Contents(value, Origin.USER, self._verdicts.known, with_caches=True)
+            contents = Contents(value, Origin.USER, self._verdicts.known, with_caches=True)
+            self._caches[key], self._has_large_cache = (place, value, contents), contents.is_too_large
 
     def end(self) -> None:
         """Stop watching, and give the user's caches back what they held before the guarded code reached them."""
         self._frames.clear()
+        # Restore all or nothing. An old index into an array with new rows would return the values of other keys.
+        if not all(contents.can_be_restored() for _, _, contents in self._caches.values()):
+            self._caches.clear()
         while self._caches:  # the latest first, because two variables may lead to one cache
             place, value, contents = self._caches.popitem()[1]
             if place.has_changed(value):

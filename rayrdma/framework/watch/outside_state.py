@@ -51,6 +51,8 @@ ATOMS = frozenset((type(None), bool, int, float, complex, str, bytes))
 CACHED = type(lru_cache(int))
 MAX_ALWAYS_COMPARED = 256
 """A value with more items than this is not compared just because it is passed on, but only if code may store."""
+MAX_RESTORED_ITEMS = 20_000
+"""A cache with more items than this is not restored after a trial, because recording it would pause the actor."""
 _CONTAINERS = dict, list, set, deque
 _ALL_CONTAINERS = *_CONTAINERS, tuple, frozenset
 _PLAIN_CONTAINERS = frozenset(_ALL_CONTAINERS)
@@ -231,7 +233,8 @@ class Contents:
         is_compared: False if only `unseen` is needed, for which containers are not opened.
     Attributes:
         unseen: the name of something unknown in it that code could use without an event for the hook; else empty.
-        users, libraries: the parts that the user owns, and those inside a library's variables or objects.
+        users, libraries: the parts that the user owns, and those inside a library's variables or objects. In a
+            record ``with_caches``, the latter also has all other parts whose changes cannot be undone.
         opaque, tensors: the parts whose `summaries.fingerprint` may show a change that nothing else does.
         has_iterator: whether the user's parts include an iterator whose position cannot be read.
         has_cache: whether a part is named like a cache. Those are recorded only ``with_caches``, to undo a trial.
@@ -297,14 +300,27 @@ class Contents:
         """Return whether all parts are as they were recorded."""
         return self.has_same_signs() and self.has_same_items()
 
+    @property
+    def is_too_large(self) -> bool:
+        """Whether this record of a cache was given up."""
+        return self._with_caches and self.size > MAX_RESTORED_ITEMS
+
+    def can_be_restored(self) -> bool:
+        """Return whether undoing the changes of `users` would restore all of a record that was made ``with_caches``."""
+        return not (self.is_too_large or self.libraries.has_changed(undoes=False))
+
     def _add_all(self, values: list[Any]) -> None:
         seen, level, lookups = self._seen, [(values, self._origin)], 0
         while level:
             lookups, outer, level = lookups + 1, level, []
             for held, owner in outer:
+                if self._with_caches and self.is_too_large:
+                    return
                 for part in held:
                     if type(part) in ATOMS:
                         continue
+                    if self._with_caches and self.is_too_large:
+                        return
                     if id(part) not in seen:
                         seen[id(part)] = part, lookups
                         level.append(self._add(part, owner, lookups))
@@ -331,6 +347,8 @@ class Contents:
         elif self._is_compared and not (kind not in _PLAIN_CONTAINERS and self._skips(kind.__name__)):
             held = items_of(part)
             if issubclass(kind, _CONTAINERS):
+                if self._with_caches and not self._is_known(kind):  # its ``__setitem__`` may convert, count or evict
+                    parts = self.libraries
                 parts.new_containers.append(part)
                 self.depth = max(self.depth, lookups)
                 # A lookup may add a key. Any other length shows cheaply that another thread has changed a table.
@@ -383,11 +401,12 @@ class Contents:
             self.tensors += [part] * is_tensor(kind)
             # A computed name may lead to any variable, so naming them all does not count as advancing an iterator.
             if read is not object or type(self.value) is not Members:
-                if self._is_compared and not self._with_caches:  # a summary cannot undo anything
-                    (parts.checksums if cost else parts.signs).append(_Summary(read, read()))
-                self.has_iterator |= read is object and parts is self.users
                 self.size += cost
-            return containers_in(part) if cost and self._is_compared else []
+                if self._is_compared and not self.is_too_large:
+                    summarized = self.libraries if self._with_caches else parts  # a summary cannot undo anything
+                    (summarized.checksums if cost else summarized.signs).append(_Summary(read, read()))
+                self.has_iterator |= read is object and parts is self.users
+            return containers_in(part) if cost and self._is_compared and not self.is_too_large else []
         if issubclass(kind, partial):
             return [part.func, *part.args, *part.keywords.values()]
         if issubclass(kind, _BOUND_METHODS):

@@ -7,10 +7,12 @@ import types
 import pytest
 
 import rayrdma
+from rayrdma.framework.watch.known import Known, Origin
+from rayrdma.framework.watch.outside_state import MAX_RESTORED_ITEMS, Contents
 from rayrdma.testing import SimulatedCluster
 
 SOURCE = """
-import asyncio, collections, os
+import array, asyncio, collections, os
 
 cache_misses = cache_hits = 0
 _user_cache, _seen_cache, _squares_cache = {}, set(), {}
@@ -27,7 +29,30 @@ class Settings:
         self.cached_visits = collections.Counter()
 
 
+class Stamped(dict):
+    def __setitem__(self, key, value):
+        super().__setitem__(key, (value, "stamp"))
+        if len(self) > 3:
+            del self[next(iter(self))]
+
+
 STORE, SETTINGS = Cache(), Settings()
+_stamped_cache = Stamped()
+cached_rows, cached_keys, cache_position = array.array("q", [0] * 3), [None] * 3, 0
+
+
+def from_subclass(n):
+    if n not in _stamped_cache:
+        _stamped_cache[n] = n * n
+    return _stamped_cache[n][0]
+
+
+def from_array(n):
+    global cache_position
+    if n not in cached_keys:
+        cached_keys[cache_position], cached_rows[cache_position] = n, n * n
+        cache_position = (cache_position + 1) % 3
+    return cached_rows[cached_keys.index(n)]
 
 
 def count_hit():
@@ -73,6 +98,9 @@ class Visits:
         _squares_cache[n] = n * n
         return n + cache_hits
 
+    def squares(self, is_array, numbers):
+        return [from_array(n) if is_array else from_subclass(n) for n in numbers]
+
     def report(self, n, file):
         if n in _seen_cache:
             os.write(file, b"a duplicate")
@@ -103,6 +131,20 @@ def test_a_trial_leaves_a_cache_as_it_was(kind, method, monkeypatch):
     with SimulatedCluster():
         actor = rayrdma.replicated(replicas=1)(getattr(load(monkeypatch), kind)).remote()
         assert [getattr(actor, method)(n) for n in range(1, 10)] == [*range(1, 10)]
+
+
+@pytest.mark.parametrize("is_array", [True, False])
+def test_a_cache_that_cannot_be_restored_whole_stays_consistent(is_array, monkeypatch):
+    with SimulatedCluster():
+        actor = rayrdma.replicated(replicas=1)(load(monkeypatch).Visits).remote()
+        for numbers in [1], [1, 2, 3, 4], [4, 3, 2], [5, 6, 7, 8, 9], [9, 8, 7]:
+            assert actor.squares(is_array, numbers) == [n * n for n in numbers]
+
+
+def test_the_record_of_a_large_cache_is_given_up_early():
+    cache = {key: [[key]] for key in range(MAX_RESTORED_ITEMS)}
+    contents = Contents(cache, Origin.USER, Known(object), with_caches=True)
+    assert not (contents.can_be_restored() or contents.holds(cache[0]))
 
 
 def test_a_trial_does_no_io_in_the_branch_for_a_hit(tmp_path, monkeypatch):
