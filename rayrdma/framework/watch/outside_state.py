@@ -391,6 +391,8 @@ class Contents:
             return _cached_results(part, part.cache_info().currsize) if part is self.value else []
         if issubclass(kind, type | ModuleType) or kind is known.actor_class or self._skips(kind.__name__):
             return []
+        if str(kind.__module__).startswith("cachetools.") and self._skips("cache"):  # its decorators count their hits
+            return []
         if kind.__name__ == "memmap":  # a write to a file is an effect, and no change of a variable
             return []
         if kind is FunctionType:

@@ -36,7 +36,12 @@ class Stamped(dict):
             del self[next(iter(self))]
 
 
-STORE, SETTINGS = Cache(), Settings()
+class InfoWrapper:
+    __module__ = "cachetools._cached"  # what ``cachetools.cached(info=True)`` returns
+    hits = 0
+
+
+STORE, SETTINGS, WRAPPER = Cache(), Settings(), InfoWrapper()
 _stamped_cache = Stamped()
 cached_rows, cached_keys, cache_position = array.array("q", [0] * 3), [None] * 3, 0
 
@@ -84,6 +89,10 @@ class Visits:
         STORE.uses += 1
         return STORE.uses
 
+    def decorated(self, n):
+        WRAPPER.hits += 1
+        return WRAPPER.hits
+
     def attribute(self, n):
         SETTINGS.cached_visits["user"] += 1
         return SETTINGS.cached_visits["user"]
@@ -114,7 +123,7 @@ class AsyncVisits(Visits):
         await asyncio.sleep(0.01)
         return cache_misses
 """
-FORMS = "number", "nested", "ordered", "instance", "attribute", "in_class", "hits"
+FORMS = "number", "nested", "ordered", "instance", "decorated", "attribute", "in_class", "hits"
 
 
 def load(monkeypatch):
@@ -144,7 +153,8 @@ def test_a_cache_that_cannot_be_restored_whole_stays_consistent(is_array, monkey
 def test_the_record_of_a_large_cache_is_given_up_early():
     cache = {key: [[key]] for key in range(MAX_RESTORED_ITEMS)}
     contents = Contents(cache, Origin.USER, Known(object), with_caches=True)
-    assert not (contents.can_be_restored() or contents.holds(cache[0]))
+    assert not contents.can_be_restored()
+    assert not contents.holds(cache[0])
 
 
 def test_a_trial_does_no_io_in_the_branch_for_a_hit(tmp_path, monkeypatch):
