@@ -28,7 +28,7 @@ def load_file(path: Path) -> ModuleType:
     if name in sys.modules:
         return sys.modules[name]
     if not path.is_file():
-        raise UsageError(f"there is no file {path}; check the path in the reference")
+        raise UsageError(f"there is no file {path}; check its path")
     spec = importlib.util.spec_from_file_location(name, path)
     if spec is None or spec.loader is None:
         raise UsageError(f"{path} is not a Python file; name a protocol as path/to/file.py:ClassName")

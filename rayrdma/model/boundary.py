@@ -161,7 +161,7 @@ class Boundary:
                 if len(text) > MAX_NESTING and text.count(b"[") + text.count(b"{") > MAX_NESTING:
                     _check_nesting(msgspec.json.decode(text), MAX_NESTING)
         except UNFIT_ERRORS as error:
-            why = _explain(error, "use plain values and records")
+            why = _explain(error, "await it first" if isinstance(value, Operation) else "use plain values and records")
             raise ProtocolError(f"p{process}'s {what} cannot be recorded: {why}") from None
         return value.item() if is_numpy_number(value) else snapshot(value)
 

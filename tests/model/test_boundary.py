@@ -60,6 +60,7 @@ REFUSED = {
     "send this Slot: it is nested more than 200 deep": lambda process: process.send(0, Slot(1, nested(1000))),
     "region 'any': it is nested more than 200 deep": lambda process: process.write(0, "any", 0, nested(201)),
     "decision cannot be recorded: it is nested": lambda process: process.decide(nested(300)),
+    "await it first": lambda process: process.decide(process.read(0, "any", 0)),
     "note cannot be recorded": lambda process: process.note("what", object()),
     "the limit is 16 MiB": lambda process: process.send(0, Slot(1, bytes(20 << 20))),
     "sends a str, which its protocol does not declare": lambda process: process.send(0, "text"),
