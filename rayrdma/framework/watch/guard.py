@@ -31,24 +31,30 @@ class _LeftGarbage(BaseException):
 class EffectGuard(ProfileHook):
     """A hook that raises where the leader's would flag the call."""
 
-    _is_freeing = _has_large_cache = False
+    has_given_up = _is_freeing = _leaves_caches = False
 
     def __init__(self, execution: Execution) -> None:
         super().__init__(execution)
         self._caches: dict[tuple[int, str], tuple[Place, Any, Contents]] = {}
 
-    def _on_cache(self, key: tuple[int, str], place: Place) -> None:
-        if key not in self._caches and not self._has_large_cache:
+    def _on_cache(self, key: tuple[int, str], place: Place, frame: FrameType) -> None:
+        if key not in self._caches and not self._leaves_caches:
             value = place.read()
             contents = Contents(value, Origin.USER, self._verdicts.known, with_caches=True)
-            self._caches[key], self._has_large_cache = (place, value, contents), contents.is_too_large
+            if contents.can_be_restored():
+                self._caches[key] = place, value, contents
+            else:
+                self._on_lasting_cache(frame)
+
+    def _on_lasting_cache(self, frame: FrameType) -> None:
+        """Handle the start of a function that names a cache whose changes could not be undone."""
+        # Restore all or nothing. An old index into an array with new rows would return the values of other keys.
+        self._leaves_caches = True
+        self._caches.clear()
 
     def end(self) -> None:
         """Stop watching, and give the user's caches back what they held before the guarded code reached them."""
         self._frames.clear()
-        # Restore all or nothing. An old index into an array with new rows would return the values of other keys.
-        if not all(contents.can_be_restored() for _, _, contents in self._caches.values()):
-            self._caches.clear()
         while self._caches:  # the latest first, because two variables may lead to one cache
             place, value, contents = self._caches.popitem()[1]
             if place.has_changed(value):
@@ -117,7 +123,14 @@ class EffectGuard(ProfileHook):
 
 
 class TrialGuard(EffectGuard):
-    """A guard that lets a function start although it names something unknown, and stops it only on such a line."""
+    """A guard that lets a function start although it names something unknown, and stops it only on such a line.
+
+    It gives up before the trial could leave a change in a cache. Only the early warning is lost then (rule G2).
+    """
+
+    def _on_lasting_cache(self, frame: FrameType) -> None:
+        self.has_given_up = True
+        self._stop("uses a cache that cannot be restored", frame)
 
     def _on_unseen(self, what: str, lines: frozenset[int], frame: FrameType) -> None:
         self._execution.effect = ""  # the leader's hook stops looking after the first

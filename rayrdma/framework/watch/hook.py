@@ -467,15 +467,19 @@ class ProfileHook(Hook):
         for key, variable in names.variables.items():
             value = variable.place.read()
             if variable.place.origin is Origin.USER and not variable.is_compared:
-                self._on_cache(key, variable.place)
+                self._on_cache(key, variable.place, frame)
             if variable.is_compared:
                 changes.add_variable(key, variable.place, value)
             if value is None or value is MISSING:
                 if is_running and variable.is_compared and variable.place.name in names.setups:
                     self._await_setup([variable.place], names.setups[variable.place.name], frame)
-            elif type(value) not in ATOMS and (name := self._add_contents(key, variable, value).unseen):
-                lines = unseen.get(name, variable.lines)
-                unseen = unseen | {name: lines and variable.lines and lines | variable.lines}  # empty means all lines
+            elif type(value) not in ATOMS:
+                contents = self._add_contents(key, variable, value)
+                if contents.has_cache and variable.place.origin is Origin.USER:
+                    self._on_cache(key, variable.place, frame)
+                if name := contents.unseen:
+                    lines = unseen.get(name, variable.lines)
+                    unseen = unseen | {name: lines and variable.lines and lines | variable.lines}  # empty means all
         for variable in names.kept:
             kept = self._add_contents((id(variable.place.owner), variable.place.name), variable, variable.place.read())
             is_reached = min(variable.to_store, variable.to_release) < kept.depth
@@ -492,7 +496,7 @@ class ProfileHook(Hook):
             self._after_import()
         return unseen
 
-    def _on_cache(self, key: tuple[int, str], place: Place) -> None:
+    def _on_cache(self, key: tuple[int, str], place: Place, frame: FrameType) -> None:
         """Handle a variable of the user that is a cache or holds one, before a function can change it."""
         self._execution.has_used_cache = True
 
@@ -508,8 +512,6 @@ class ProfileHook(Hook):
         if contents is None or is_new:
             contents = Contents(value, variable.place.origin, verdicts.known, variable.is_compared)
             verdicts.contents[key] = contents
-        if contents.has_cache and variable.place.origin is Origin.USER:
-            self._on_cache(key, variable.place)
         if contents.has_iterator and not variable.is_certain:
             return contents  # each call that names it is refused, so none can have left it in the instance
         if type(value) is CACHED and (variable.is_compared or variable.place.origin is Origin.USER):

@@ -40,6 +40,7 @@ class _MigrationGuard(TrialGuard):
     """
 
     stopped = ""
+    _leaves_caches = True  # no copy is involved, and a dry run has a process of its own
 
     def _judge_builtin(self, frame: FrameType, function: Any) -> None:
         name, owner = builtin_name(function), function.__self__

@@ -52,7 +52,7 @@ CACHED = type(lru_cache(int))
 MAX_ALWAYS_COMPARED = 256
 """A value with more items than this is not compared just because it is passed on, but only if code may store."""
 MAX_RESTORED_ITEMS = 20_000
-"""A cache with more items than this is not restored after a trial, because recording it would pause the actor."""
+"""A cache with more items than this cannot be restored, because recording it would pause the actor."""
 _CONTAINERS = dict, list, set, deque
 _ALL_CONTAINERS = *_CONTAINERS, tuple, frozenset
 _PLAIN_CONTAINERS = frozenset(_ALL_CONTAINERS)
@@ -245,7 +245,7 @@ class Contents:
     def __init__(
         self, value: Any, origin: Origin, known: Known, is_compared: bool = True, with_caches: bool = False
     ) -> None:
-        self._with_caches, self.has_cache = with_caches, False
+        self._with_caches, self.has_cache, self._has_summary = with_caches, False, False
         self.value, self._origin, self._known, self._is_compared = value, origin, known, is_compared
         self._unseen_by_class: dict[type, str] = {}
         self.record()
@@ -307,15 +307,13 @@ class Contents:
 
     def can_be_restored(self) -> bool:
         """Return whether undoing the changes of `users` would restore all of a record that was made ``with_caches``."""
-        return not (self.is_too_large or self.libraries.has_changed(undoes=False))
+        return not (self.is_too_large or self.opaque or self._has_summary) and self.libraries.is_empty
 
     def _add_all(self, values: list[Any]) -> None:
         seen, level, lookups = self._seen, [(values, self._origin)], 0
         while level:
             lookups, outer, level = lookups + 1, level, []
             for held, owner in outer:
-                if self._with_caches and self.is_too_large:
-                    return
                 for part in held:
                     if type(part) in ATOMS:
                         continue
@@ -400,15 +398,17 @@ class Contents:
             return self._add_function(part, parts) if known.origin(module) is Origin.USER else []
         if (found := summarizer(part)) is not None:
             read, cost = found
+            if self._with_caches:  # a summary cannot undo anything
+                self._has_summary = True
+                return []
             self.tensors += [part] * is_tensor(kind)
             # A computed name may lead to any variable, so naming them all does not count as advancing an iterator.
             if read is not object or type(self.value) is not Members:
-                self.size += cost
-                if self._is_compared and not self.is_too_large:
-                    summarized = self.libraries if self._with_caches else parts  # a summary cannot undo anything
-                    (summarized.checksums if cost else summarized.signs).append(_Summary(read, read()))
+                if self._is_compared:
+                    (parts.checksums if cost else parts.signs).append(_Summary(read, read()))
                 self.has_iterator |= read is object and parts is self.users
-            return containers_in(part) if cost and self._is_compared and not self.is_too_large else []
+                self.size += cost
+            return containers_in(part) if cost and self._is_compared else []
         if issubclass(kind, partial):
             return [part.func, *part.args, *part.keywords.values()]
         if issubclass(kind, _BOUND_METHODS):

@@ -42,7 +42,7 @@ class InfoWrapper:
 
 
 STORE, SETTINGS, WRAPPER = Cache(), Settings(), InfoWrapper()
-_stamped_cache = Stamped()
+_stamped_cache, _large_cache = Stamped(), dict.fromkeys(range(30_000), 0)
 cached_rows, cached_keys, cache_position = array.array("q", [0] * 3), [None] * 3, 0
 
 
@@ -89,6 +89,14 @@ class Visits:
         STORE.uses += 1
         return STORE.uses
 
+    def in_array(self, n):
+        cached_rows[0] += 1
+        return cached_rows[0]
+
+    def large(self, n):
+        _large_cache[0] += 1
+        return _large_cache[0]
+
     def decorated(self, n):
         WRAPPER.hits += 1
         return WRAPPER.hits
@@ -123,7 +131,7 @@ class AsyncVisits(Visits):
         await asyncio.sleep(0.01)
         return cache_misses
 """
-FORMS = "number", "nested", "ordered", "instance", "decorated", "attribute", "in_class", "hits"
+FORMS = "number", "nested", "ordered", "instance", "decorated", "attribute", "in_class", "hits", "in_array", "large"
 
 
 def load(monkeypatch):
@@ -134,7 +142,13 @@ def load(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("kind", "method"), [*(("Visits", each) for each in FORMS), ("AsyncVisits", "number"), ("AsyncVisits", "waiting")]
+    ("kind", "method"),
+    [
+        *(("Visits", each) for each in FORMS),
+        ("AsyncVisits", "number"),
+        ("AsyncVisits", "large"),
+        ("AsyncVisits", "waiting"),
+    ],
 )
 def test_a_trial_leaves_a_cache_as_it_was(kind, method, monkeypatch):
     with SimulatedCluster():
@@ -163,3 +177,10 @@ def test_a_trial_does_no_io_in_the_branch_for_a_hit(tmp_path, monkeypatch):
         for n in range(5):
             actor.report(n, file.fileno())
         assert os.fstat(file.fileno()).st_size == 0
+
+
+@pytest.mark.parametrize("method", ["number", "hits", "large"])
+def test_such_a_method_is_still_replayed(method, monkeypatch, caplog):
+    with SimulatedCluster():
+        getattr(rayrdma.replicated(replicas=1)(load(monkeypatch).Visits).remote(), method)(1)
+    assert not caplog.text

@@ -139,6 +139,7 @@ SCENARIOS = {
     "cleanup_in_check": test_callbacks.test_a_check_with_another_python_runs_no_cleanup,
     "tried_cache": partial(with_monkeypatch, test_caches.test_a_trial_leaves_a_cache_as_it_was, "Visits", "nested"),
     "nested_cache": partial(with_monkeypatch, test_caches.test_a_trial_leaves_a_cache_as_it_was, "Visits", "instance"),
+    "lasting_cache": partial(with_monkeypatch, test_caches.test_a_trial_leaves_a_cache_as_it_was, "Visits", "in_array"),
     "inside_a_hook": test_guard.test_a_copy_that_is_discarded_inside_a_hook_has_no_effect,
     "own_work": test_bad_input.test_what_rayrdma_calls_for_its_own_work_is_not_watched,
     "named_client": lambda: test_bad_input.verdict("draw", "") == "flagged" or pytest.fail("it was replayed"),

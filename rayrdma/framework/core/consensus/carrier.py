@@ -1,4 +1,4 @@
-"""How the log moves blobs between a replica and the nodes of its memories: rules V2 to V4 in `replication.blobs`.
+"""How the log moves blobs between a replica and the nodes of its memories: rules V2 to V4 in `transports.blobs`.
 
 A pin belongs to one region of one memory, and has a number: the slot of its entry, or the slot at which its snapshot
 starts. Those numbers only grow, so a request to release the lower ones is harmless however late it arrives.

@@ -66,6 +66,8 @@ def reproduces(actor: ActorMachine, call: Call, copy: ActorMachine, expected: St
             copy.call(*call)
         finally:
             execution.guard = outer_guard
+        if own.guard is not None and own.guard.has_given_up:
+            return True
         if own.was_stopped or execution.input_difference(call[2].inputs):
             return False
     return state_digest(copy.digest) == expected() or not expected()

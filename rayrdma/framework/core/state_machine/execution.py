@@ -100,7 +100,13 @@ class Watch(Protocol):
 
 
 class Guard(Watch, Protocol):
-    """A watch that stops the user's code before it reaches anything unknown, and sets `Execution.was_stopped`."""
+    """A watch that stops the user's code before it reaches anything unknown, and sets `Execution.was_stopped`.
+
+    Attributes:
+        has_given_up: whether it has stopped the code only to protect a cache.
+    """
+
+    has_given_up: bool
 
     def end(self) -> None:
         """Stop watching, and give the user's caches back what they held before the guarded code reached them."""
