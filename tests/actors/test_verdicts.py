@@ -128,7 +128,8 @@ class Odd(Protocol):
         await self.process.write((own + 2) % 5, "cell", own, 1)
         await self.process.write(own, "cell", own, 1.0)
         await self.process.compare_and_swap(own, "cell", own, 1, (2, 3))
-        self.process.decide((await self.process.read(own, "cell", own))[0])
+        cell = await self.process.read(own, "cell", own)
+        self.process.decide(cell[0] if own in (1, 2) else 2)  # the Byzantine p4 may overwrite its neighbors' cells
         await self.process.sleep(100)
 
 
