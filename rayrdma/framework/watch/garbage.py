@@ -37,11 +37,13 @@ class Garbage:
 
     Attributes:
         kinds: the classes and the generators' code.
+        has_survivor: whether the latest `collect` has left an object that no task holds.
     """
 
     def __init__(self, cls: type) -> None:
         self._cls = cls
         self.kinds: list[type | CodeType] = []
+        self.has_survivor = False
         self._references = 0  # all references to `kinds`
         self._unrelated = 0  # how many of them are from no such object
         self._misses, self._max_misses = 0, 16  # the searches that have found nothing, and when to count again
@@ -151,6 +153,7 @@ class Garbage:
         if loose := pending.difference(*held.values()):
             gc.collect()  # unwatched, because it also finalizes what steps, reads and other actors have left
         remaining = loose & self._pending_ids() if loose else loose
+        self.has_survivor = bool(remaining)
         self._unrelated = sum(map(getrefcount, self.kinds)) - len(pending) + len(loose - remaining)
         # Otherwise a reference that is no such object would cost a search after each step.
         for each in filter(self._balances.__contains__, suspects):

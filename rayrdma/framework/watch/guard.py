@@ -128,6 +128,8 @@ class TrialGuard(EffectGuard):
     It gives up before the trial could leave a change in a cache. Only the early warning is lost then (rule G2).
     """
 
+    _counts_finalizers = False  # the leader has done that, and further references to the classes would mislead it
+
     def _on_lasting_cache(self, frame: FrameType) -> None:
         self.has_given_up = True
         self._stop("uses a cache that cannot be restored", frame)

@@ -132,6 +132,7 @@ class ProfileHook(Hook):
     """The hook of one leader. It runs on the thread that executes commands."""
 
     _verdicts: _Verdicts
+    _counts_finalizers = True
 
     def __init__(self, execution: Execution) -> None:
         self._execution = execution
@@ -312,7 +313,7 @@ class ProfileHook(Hook):
             self._by_class.pop(verdicts.cls, None)
         verdicts.code.append(code)
         handler = self._handler_for(code, frame.f_globals)
-        if self._is_users(frame):
+        if self._counts_finalizers and self._is_users(frame):
             verdicts.leftovers.add_classes(frame)
             verdicts.leftovers.garbage.add_generator(frame)
         if code in verdicts.caches:
@@ -365,7 +366,7 @@ class ProfileHook(Hook):
             self._changes.expect_change_of(frame.f_locals.get("self"))
 
     def _on_finalize(self, frame: FrameType) -> None:
-        if self._is_users(frame.f_back or frame):
+        if self._counts_finalizers and self._is_users(frame.f_back or frame):
             self._verdicts.leftovers.garbage.add([finalize], frame)
 
     def _is_users(self, frame: FrameType) -> bool:
@@ -658,7 +659,8 @@ class ProfileHook(Hook):
             # Even a pure finalizer may change the state, and a replay would run it later.
             if suspects and not self._execution.is_replay and leftovers.garbage.collect(suspects):
                 self._flag(LEAVES_FINALIZER)
-            change = leftovers.end()
+            # That collection may have freed other references to a class, and so hidden a new instance from its count.
+            change = leftovers.end(must_search=bool(suspects) and leftovers.garbage.has_survivor)
             self._change = self._change or change
         if self._has_paused_collections:
             self._resume_collections()

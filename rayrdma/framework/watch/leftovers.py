@@ -102,7 +102,7 @@ class Leftovers:
         if any(check(definition) for check in (each(type(definition)) for each in TASK_CHECKS) if check):
             self._definitions.append(ref(definition))
 
-    def end(self) -> str:
+    def end(self, must_search: bool) -> str:
         """End a command. Return what it has left, as the object of "it changes" with the remedy; empty if nothing."""
         instances, self._instances = self._instances, {}
         if newest_finalizer() > self._newest and (owner := cancel_finalizers(self._newest, [*instances.values()])):
@@ -111,7 +111,7 @@ class Leftovers:
             return ""
         definitions, before = self._definitions, [*self._references.values()]
         self._definitions, counts = [], [*self._count().values()]
-        if any(each() is not None for each in definitions) or any(map(int.__gt__, counts, before)):
+        if must_search or any(each() is not None for each in definitions) or any(map(int.__gt__, counts, before)):
             with collecting_losses() as losses, suppress(Exception):
                 for instance in instances.values():
                     portable_pieces(instance)

@@ -16,6 +16,7 @@ import pytest
 from rayrdma.framework.determinism.install import installed
 from rayrdma.framework.watch import hook
 from rayrdma.laboratory.mutants.diff import read_patches
+from tests.framework.core.serde import test_leftovers
 from tests.framework.watch import (
     outside_idioms,
     test_aliases,
@@ -140,6 +141,7 @@ SCENARIOS = {
     "tried_cache": partial(with_monkeypatch, test_caches.test_a_trial_leaves_a_cache_as_it_was, "Visits", "nested"),
     "nested_cache": partial(with_monkeypatch, test_caches.test_a_trial_leaves_a_cache_as_it_was, "Visits", "instance"),
     "lasting_cache": partial(with_monkeypatch, test_caches.test_a_trial_leaves_a_cache_as_it_was, "Visits", "in_array"),
+    "hidden_instance": test_leftovers.test_a_collection_of_other_references_to_its_class_does_not_hide_an_instance,
     "inside_a_hook": test_guard.test_a_copy_that_is_discarded_inside_a_hook_has_no_effect,
     "own_work": test_bad_input.test_what_rayrdma_calls_for_its_own_work_is_not_watched,
     "named_client": lambda: test_bad_input.verdict("draw", "") == "flagged" or pytest.fail("it was replayed"),

@@ -101,6 +101,18 @@ def test_a_call_that_is_not_due_is_refused(how, pool):
         assert keeper.act() == 6
 
 
+def test_a_collection_of_other_references_to_its_class_does_not_hide_an_instance():
+    with SimulatedCluster():
+        keeper = rayrdma.replicated(replicas=1)(Keeper).remote()
+        cycle = [Link] * 100
+        cycle.append(cycle)
+        for _ in range(5):
+            keeper.act()
+        del cycle
+        with pytest.raises(rayrdma.UsageError, match=FAULTS["del"]):
+            keeper.act("del")
+
+
 def test_a_constructor_cannot_register_a_finalizer():
     with (
         SimulatedCluster(),
