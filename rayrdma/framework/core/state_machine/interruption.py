@@ -10,11 +10,14 @@ import sys
 from itertools import pairwise
 from traceback import walk_stack, walk_tb
 
+from rayrdma.framework.core.coroutines.event_loop.tasks import Discarded
 from rayrdma.framework.core.state_machine.step_inputs import InputMissing
 
 
 def find_interruption(error: BaseException) -> BaseException | None:
     """Return the interruption that an exception is or was converted from, or None. It must still be being handled."""
+    if isinstance(error, Discarded):  # a guard has stopped a copy
+        return None
     # A method that runs an event loop may raise CancelledError itself.
     if not isinstance(error, Exception | InputMissing) and type(error).__module__ != "asyncio.exceptions":
         return error
