@@ -37,6 +37,7 @@ EFFECTS = {
 }
 """The effect that each audit event stands for."""
 _CALLERS = CallerRule((*PER_PROCESS_WORK, "traceback", "zoneinfo"))
+_HOOK: Any = partial(is_)
 _HARMLESS_PATHS = "/dev/null", ":memory:", "/etc/localtime", "/etc/timezone"
 _CPU_LIMITS = "/sys/fs/cgroup/cpu.max", "/sys/fs/cgroup/cpu/cpu.cfs_"
 """Libraries read these to choose a number of threads."""
@@ -49,10 +50,14 @@ def audit_patches(sys: ModuleType) -> Iterator[Patch]:
 
     An audit hook cannot be removed. While this one is off, it calls a built-in function, which costs much less.
     """
-    hook: Any = partial(is_)
-    sys.addaudithook(hook)
-    switch_on, switch_off = (partial(hook.__setstate__, (each, (), None, None)) for each in (record_effect, is_))
+    sys.addaudithook(_HOOK)
+    switch_on, switch_off = (partial(_HOOK.__setstate__, (each, (), None, None)) for each in (record_effect, is_))
     yield Patch(switch_on, switch_off)
+
+
+def is_auditing() -> bool:
+    """Return whether the audit hook is on. In a replica it always is, but a simulation switches it off at its end."""
+    return _HOOK.func is record_effect
 
 
 def record_effect(event: str, args: tuple[Any, ...]) -> None:

@@ -7,6 +7,7 @@ have happened, or will, on the leader.
 from __future__ import annotations
 
 import gc
+import io
 from asyncio import _get_running_loop
 from collections.abc import Callable
 from sys import gettrace, settrace
@@ -18,6 +19,7 @@ from rayrdma.framework.core.coroutines.variables import free_with_cycles
 from rayrdma.framework.core.serde.collector import without_collections
 from rayrdma.framework.core.state_machine.events import set_hook
 from rayrdma.framework.core.state_machine.execution import Execution
+from rayrdma.framework.determinism.effects import is_auditing
 from rayrdma.framework.watch.garbage import LEAVES_FINALIZER, Garbage
 from rayrdma.framework.watch.hook import ProfileHook
 from rayrdma.framework.watch.known import Origin
@@ -98,6 +100,13 @@ class EffectGuard(ProfileHook):
 
     def _await_setup(self, *_: Any) -> None:
         """Do nothing, for the same reason."""
+
+    def _judge_builtin(self, frame: FrameType, function: Any) -> None:
+        # The collector may discard the coroutines of a simulated replica after the simulation has ended.
+        if function is io.open and self._execution.blocks_effects and not is_auditing():
+            self._on_unknown("opens a file", frame)
+        else:
+            super()._judge_builtin(frame, function)
 
     def on_file_write(self, frame: FrameType) -> None:
         self._on_unknown("opens a file for writing", frame)

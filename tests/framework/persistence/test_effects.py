@@ -279,6 +279,10 @@ def test_a_restore_with_another_python_leaves_the_cleanup_to_the_leader(path, ho
         lose_power_during(cluster, partial(actor.wait, how), restore)
         cluster.advance(2)
         assert lines(path) == ["cleaned"]
+    path.unlink()
+    cluster = actor = None
+    gc.collect()  # the lost replicas still have the call, whose cleanup must not open the file again
+    assert not path.exists()
 
 
 @pytest.mark.parametrize("how", ["step", "direct", "blocked"])
