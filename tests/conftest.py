@@ -6,8 +6,11 @@ import gc
 import os
 import signal
 import time
+from collections.abc import Iterator
+from types import CodeType
 
 import pytest
+from cloudpickle import cloudpickle
 
 from .ray_home import use_ray_home
 from .schedules import schedules, version
@@ -55,6 +58,17 @@ def pytest_configure(config: pytest.Config) -> None:
         )
         settings.load_profile("these")
         config.option.hypothesis_seed = config.option.hypothesis_seed or str(config.option.seed)
+
+
+@pytest.fixture(autouse=True)
+def _original_cloudpickle() -> Iterator[None]:
+    """Undo `forbid_pickled_code`. A real restore calls it in a subprocess, but a simulated one calls it here."""
+    names = "_make_skeleton_class", "_class_setstate", "_builtin_type"
+    functions, reducer = {name: vars(cloudpickle)[name] for name in names}, cloudpickle.Pickler.dispatch_table[CodeType]
+    yield
+    if cloudpickle._builtin_type is not functions["_builtin_type"]:
+        vars(cloudpickle).update(functions)
+        cloudpickle.Pickler.dispatch_table[CodeType] = reducer
 
 
 def pytest_collection_finish() -> None:

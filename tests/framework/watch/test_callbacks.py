@@ -185,7 +185,8 @@ def test_a_check_with_another_python_runs_no_cleanup():
         assert (found.trouble, os.fstat(file).st_size) == ("", 0)
 
     with writer() as (cluster, actor, file):
-        cluster.run(partial(actor.cleaning_up, os.write, file, 5), check)
+        # No leader could load the lambda, so the restore itself ends the call.
+        cluster.run(partial(actor.cleaning_up, lambda *args: os.write(*args), file, 5), check)
 
 
 def test_a_clock_or_a_pure_function_in_a_thread_is_replayed(caplog):
