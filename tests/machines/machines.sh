@@ -20,7 +20,8 @@
 set -euo pipefail
 CLUSTER=${CLUSTER:-rr}
 STATE=/run/machines/$CLUSTER
-NET=$(cat "$STATE/net" 2>/dev/null || echo "${NET:-10.77.0}")
+[ "${1:-}" = up ] || NET=$(cat "$STATE/net" 2>/dev/null || true)
+NET=${NET:-10.77.0}
 if [[ $NET == *:* ]]; then  # without nodad an IPv6 address can not be used for its first second or two
     PREFIX=$NET MASK="64 nodad" FAMILY=ip6 HEAD_HOST=[${NET}1]
 else
@@ -99,9 +100,12 @@ cut_() {  # which way, I, J...
     done
 }
 heal() { for i in ${*:-$(all)}; do ip netns exec "$(ns "$i")" nft delete table inet cut 2>/dev/null || true; done; }
-down() {
-    for i in $(all); do kill -9 "$(cat "$STATE/$i")" 2>/dev/null || true; done
-    for name in $(ip netns list | awk '{print $1}' | grep "^$CLUSTER-" || true); do ip netns del "$name"; done
+namespaces() { ip netns list 2>/dev/null | awk '{print $1}' | grep "^$CLUSTER-" || true; }
+processes() { for name in $(namespaces); do ip netns pids "$name" 2>/dev/null || true; done; }
+is_running() { [ -n "$(processes)" ]; }
+down() {  # the recorded ids of a run that was killed may belong to other processes by now
+    processes | xargs -r kill -9 2>/dev/null || true
+    for name in $(namespaces); do ip netns del "$name"; done
     rm -rf "$STATE"
     # /tmp/ray stays: removing a mount point would unmount it on the machines of every other cluster.
     rmdir /run/machines 2>/dev/null || true
@@ -113,7 +117,8 @@ exec | cut* | kill | join) [ -e "$STATE/${1:-}" ] && [ -n "${1:-}" ] || { echo "
 esac
 case $command in
 up)
-    [ -e "$STATE" ] && { echo "$CLUSTER is up already; $0 down" >&2; exit 1; }
+    is_running && { echo "$CLUSTER is up already; $0 down" >&2; exit 1; }
+    down  # a run that was killed has left its namespaces and its state
     mkdir -p "$STATE"
     echo "$NET" >"$STATE/net"
     trap 'down' ERR
