@@ -11,6 +11,7 @@ from functools import partial
 from types import ModuleType
 
 from rayrdma.framework.determinism.patches import Patch
+from rayrdma.framework.determinism.reference_counts import record_collection
 
 
 class _Collector(_local):
@@ -22,8 +23,9 @@ collector = _Collector()
 
 def _on_collection(phase: str, info: object) -> None:
     collector.is_running = phase == "start"
+    record_collection(collector.is_running)
 
 
 def gc_patches(gc: ModuleType) -> Iterator[Patch]:
-    """Yield the patch that keeps `collector` up to date."""
+    """Yield the patch that keeps `collector` and the `reference_counts` up to date."""
     yield Patch(partial(gc.callbacks.append, _on_collection), partial(gc.callbacks.remove, _on_collection))

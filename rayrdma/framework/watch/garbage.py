@@ -15,7 +15,6 @@ from contextlib import suppress
 from dis import get_instructions
 from inspect import CO_GENERATOR
 from itertools import pairwise
-from sys import getrefcount
 from types import CodeType, FrameType, GeneratorType
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary, WeakValueDictionary, finalize
@@ -23,6 +22,7 @@ from weakref import WeakKeyDictionary, WeakValueDictionary, finalize
 from rayrdma.framework.core.coroutines.event_loop.tasks import Task
 from rayrdma.framework.core.coroutines.variables import has_ended, reachable_from
 from rayrdma.framework.core.serde.finalizers import has_users_finalizer, is_users_finalizer
+from rayrdma.framework.determinism.reference_counts import count_references
 
 T = TypeVar("T")
 
@@ -37,13 +37,11 @@ class Garbage:
 
     Attributes:
         kinds: the classes and the generators' code.
-        has_survivor: whether the latest `collect` has left an object that no task holds.
     """
 
     def __init__(self, cls: type) -> None:
         self._cls = cls
         self.kinds: list[type | CodeType] = []
-        self.has_survivor = False
         self._references = 0  # all references to `kinds`
         self._unrelated = 0  # how many of them are from no such object
         self._misses, self._max_misses = 0, 16  # the searches that have found nothing, and when to count again
@@ -118,10 +116,10 @@ class Garbage:
         try:
             return function()
         finally:
-            self._references = sum(map(getrefcount, self.kinds))
+            self._references = sum(map(count_references, self.kinds))
 
     def _settle(self) -> None:
-        before, self._references = self._references, sum(map(getrefcount, self.kinds))
+        before, self._references = self._references, sum(map(count_references, self.kinds))
         self._unrelated = min(self._unrelated, self._references)
         if (owner := self._owner) is not None and self._references != before:
             self._balances[owner] = self._balances.get(owner, 0) + self._references - before
@@ -153,8 +151,7 @@ class Garbage:
         if loose := pending.difference(*held.values()):
             gc.collect()  # unwatched, because it also finalizes what steps, reads and other actors have left
         remaining = loose & self._pending_ids() if loose else loose
-        self.has_survivor = bool(remaining)
-        self._unrelated = sum(map(getrefcount, self.kinds)) - len(pending) + len(loose - remaining)
+        self._unrelated = sum(map(count_references, self.kinds)) - len(pending) + len(loose - remaining)
         # Otherwise a reference that is no such object would cost a search after each step.
         for each in filter(self._balances.__contains__, suspects):
             self._balances[each] = min(self._balances[each], len(held.get(each, ())) + len(remaining))

@@ -25,6 +25,7 @@ from weakref import WeakSet, finalize, ref
 from rayrdma.framework.code.library_options import OPTION_SETTERS
 from rayrdma.framework.code.packages import package_of
 from rayrdma.framework.core.serde.collector import pause_collections, resume_collections
+from rayrdma.framework.core.serde.state import has_own_finalizer
 from rayrdma.framework.core.state_machine.context import current_context
 from rayrdma.framework.core.state_machine.events import (
     HOOK_REPLACERS,
@@ -70,7 +71,7 @@ T = TypeVar("T")
 MAX_CLASSES, MAX_FUNCTIONS = 256, 20_000
 """The limits of the caches. A class that is pickled by value gets new functions whenever it is loaded."""
 OWN_WATCHED_FUNCTIONS.update(STAND_INS, INPUTS)
-_CALLERS = CallerRule(PER_PROCESS_WORK)
+CALLERS = CallerRule(PER_PROCESS_WORK)
 _QUIET_TYPES = frozenset({str, bytes, list, dict, tuple, int, float, frozenset})
 """All methods of these are known."""
 _SETTERS = frozenset(
@@ -209,7 +210,7 @@ class ProfileHook(Hook):
         """Record the variables of a function that starts on another thread. Return False if a later start may count."""
         if verdicts.known.origin(frame.f_globals.get("__name__")) is not Origin.USER:
             return True
-        if not _CALLERS.is_method_calling(frame):  # an import or a logger has called it
+        if not CALLERS.is_method_calling(frame):  # an import or a logger has called it
             return False
         with_headroom(self._inspect_again, self._add_variables_in_thread, (verdicts, frame))
         return True
@@ -258,7 +259,7 @@ class ProfileHook(Hook):
             module = caller.f_globals.get("__name__", "")
             if module == run_with_hook.__module__:
                 break
-            if _CALLERS.excludes(module):
+            if CALLERS.excludes(module):
                 self._skip(caller)
                 return True
             caller = caller.f_back
@@ -316,6 +317,8 @@ class ProfileHook(Hook):
         if self._counts_finalizers and self._is_users(frame):
             verdicts.leftovers.add_classes(frame)
             verdicts.leftovers.garbage.add_generator(frame)
+            if code.co_name == "__init__" and has_own_finalizer(type(frame.f_locals.get("self"))):
+                handler = partial(self._on_finalizable, handler)
         if code in verdicts.caches:
             handler = partial(self._on_cache_miss, handler)
         if handler is None:
@@ -330,7 +333,7 @@ class ProfileHook(Hook):
             return lambda frame: self._on_unknown(f"calls {replaced}", frame.f_back or frame)
         if code.co_name in CREATE_TASK_DEFINITIONS and package_of(str(module)) == "ray":
             return self._on_task_definition
-        if _CALLERS.excludes(module):
+        if CALLERS.excludes(module):
             return self._skip
         if f"{module}.{code.co_qualname}" in _SETTERS:
             return lambda _: self._record().add_settings()
@@ -364,6 +367,11 @@ class ProfileHook(Hook):
             caller = caller.f_back  # a library's decorator, as on the methods of scikit-learn
         if self._is_users(caller):
             self._changes.expect_change_of(frame.f_locals.get("self"))
+
+    def _on_finalizable(self, handler: Callable[[FrameType], object] | None, frame: FrameType) -> None:
+        self._verdicts.leftovers.add_instance(frame.f_locals.get("self"))
+        if handler is not None:
+            handler(frame)
 
     def _on_finalize(self, frame: FrameType) -> None:
         if self._counts_finalizers and self._is_users(frame.f_back or frame):
@@ -416,18 +424,18 @@ class ProfileHook(Hook):
 
     def _is_for_method(self, frame: FrameType) -> bool:
         """Return whether a frame works for the method, and not for a metric or a progress bar that wraps it."""
-        for each in _CALLERS.method_frames(frame):
+        for each in CALLERS.method_frames(frame):
             if package_of(module := str(each.f_globals.get("__name__"))) in OUTPUT_PACKAGES:
                 return False
             if self._verdicts.known.origin(module) is Origin.USER:
                 break
-        return _CALLERS.is_method_calling(frame)
+        return CALLERS.is_method_calling(frame)
 
     def _on_unknown(self, what: str, frame: FrameType) -> None:
         if self._execution.effect or not self._is_for_method(frame):
             return
         # The outermost library is the one that the user has called, and would have to move or vouch for.
-        callers = [str(each.f_globals.get("__name__")) for each in _CALLERS.method_frames(frame)]
+        callers = [str(each.f_globals.get("__name__")) for each in CALLERS.method_frames(frame)]
         libraries = [package_of(each) for each in callers if self._verdicts.known.origin(each) is not Origin.USER]
         self._flag(f"{what} through {libraries[-1]}" if libraries and libraries[-1] not in what else what)
 
@@ -659,8 +667,7 @@ class ProfileHook(Hook):
             # Even a pure finalizer may change the state, and a replay would run it later.
             if suspects and not self._execution.is_replay and leftovers.garbage.collect(suspects):
                 self._flag(LEAVES_FINALIZER)
-            # That collection may have freed other references to a class, and so hidden a new instance from its count.
-            change = leftovers.end(must_search=bool(suspects) and leftovers.garbage.has_survivor)
+            change = leftovers.end()
             self._change = self._change or change
         if self._has_paused_collections:
             self._resume_collections()

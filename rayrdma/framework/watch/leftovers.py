@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from contextlib import suppress
 from itertools import takewhile
-from sys import getrefcount
 from types import FrameType, ModuleType
 from typing import Any
 from weakref import finalize, ref
@@ -19,6 +18,7 @@ from rayrdma.framework.core.serde.references import TASK_CHECKS
 from rayrdma.framework.core.serde.refusals import collecting_losses, first_new_loss
 from rayrdma.framework.core.serde.state import has_own_finalizer, portable_pieces
 from rayrdma.framework.core.state_machine.context import current_context
+from rayrdma.framework.determinism.reference_counts import count_references
 from rayrdma.framework.watch.garbage import Garbage
 from rayrdma.model.source_location import is_library_file
 
@@ -57,7 +57,7 @@ class Leftovers:
         self._cls, self.garbage = cls, Garbage(cls)
         self._instances: dict[int, Any] = {}  # the actors that the command has called
         self._newest = -1
-        self._definitions: list[ref[Any]] = []
+        self._created: list[ref[Any]] = []  # what the command may have put into the state
         # Each instance refers to its class, so this counts them, even those that no Python code has created.
         self._references: dict[type, int] = {}
         self._seen_modules: set[int] = set()
@@ -74,8 +74,7 @@ class Leftovers:
             self._instances[id(context.value)] = context.value
 
     def _count(self) -> dict[type, int]:
-        counts = [getrefcount(kind) for kind in self._references]
-        return dict(zip(self._references, counts, strict=True))
+        return {kind: count_references(kind) for kind in self._references}
 
     def add_classes(self, frame: FrameType) -> None:
         """Count the instances of the classes with ``__del__`` that a function's module knows, or that it sets up."""
@@ -100,18 +99,26 @@ class Leftovers:
     def add_task_definition(self, definition: Any) -> None:
         """Watch a result of one of `CREATE_TASK_DEFINITIONS`."""
         if any(check(definition) for check in (each(type(definition)) for each in TASK_CHECKS) if check):
-            self._definitions.append(ref(definition))
+            self._created.append(ref(definition))
 
-    def end(self, must_search: bool) -> str:
+    def add_instance(self, instance: Any) -> None:
+        """Watch an object that is being set up. The count misses it if it takes the place of its class in the state."""
+        if type(instance) in self._references:
+            if self._created and self._created[-1]() is None:
+                self._created.pop()
+            with suppress(TypeError):  # a class with slots may have no weak references
+                self._created.append(ref(instance))
+
+    def end(self) -> str:
         """End a command. Return what it has left, as the object of "it changes" with the remedy; empty if nothing."""
         instances, self._instances = self._instances, {}
         if newest_finalizer() > self._newest and (owner := cancel_finalizers(self._newest, [*instances.values()])):
             return f"its process with a weakref.finalize of a {owner}, {FINALIZER_ADVICE}"
-        if not (self._definitions or self._references):
+        if not (self._created or self._references):
             return ""
-        definitions, before = self._definitions, [*self._references.values()]
-        self._definitions, counts = [], [*self._count().values()]
-        if must_search or any(each() is not None for each in definitions) or any(map(int.__gt__, counts, before)):
+        created, before = self._created, [*self._references.values()]
+        self._created, counts = [], [*self._count().values()]
+        if any(each() is not None for each in created) or any(map(int.__gt__, counts, before)):
             with collecting_losses() as losses, suppress(Exception):
                 for instance in instances.values():
                     portable_pieces(instance)

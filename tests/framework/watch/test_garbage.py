@@ -16,6 +16,7 @@ from rayrdma.framework.core.coroutines.event_loop.tasks import Discarded
 from rayrdma.framework.core.coroutines.variables import MAX_OBJECTS
 from rayrdma.framework.watch.garbage import Garbage
 from rayrdma.testing import SimulatedCluster
+from tests.framework.core.serde.test_leftovers import collect_unwatched
 
 pytestmark = [pytest.mark.world, pytest.mark.versions]
 
@@ -274,3 +275,26 @@ def test_discarding_a_call_that_awaits_a_step_costs_no_collection():
             cluster.kill_leader(actor)
             actor.ping()
     assert not collect.called
+
+
+class Collecting:
+    def __init__(self):
+        self.cycle = [Report] * 100
+        self.cycle.append(self.cycle)
+
+    def drop(self, file):
+        if file:
+            del self.cycle
+            collect_unwatched()
+            drop_in_cycle([Report(file)])
+
+
+def test_a_collection_during_the_method_does_not_hide_its_finalizer():
+    with tempfile.TemporaryFile() as file, SimulatedCluster() as cluster:
+        actor = rayrdma.replicated(Collecting).remote()
+        for _ in range(5):
+            actor.drop(0)
+        actor.drop(file.fileno())
+        cluster.advance(1)
+        gc.collect()
+        assert os.fstat(file.fileno()).st_size == 1

@@ -321,7 +321,7 @@ class Keeper:
 def unwatched(monkeypatch):
     """Let a call that is not due add a finalizer, as an earlier release did."""
     monkeypatch.setattr(Leftovers, "begin", lambda _: None)
-    monkeypatch.setattr(Leftovers, "end", lambda _, must_search: "")
+    monkeypatch.setattr(Leftovers, "end", lambda _: "")
     monkeypatch.setattr(Garbage, "has_outlived_call", lambda _: False)  # it relies on `Leftovers.begin`
 
 

@@ -2,6 +2,8 @@
 
 import asyncio
 import functools
+import gc
+import logging
 import tempfile
 import weakref
 
@@ -26,6 +28,11 @@ class Link:
         pass
 
 
+class Cable(Link):
+    def __init__(self):
+        self.length = 1
+
+
 class Connection:
     def __init__(self):
         self._sent = 0
@@ -41,6 +48,14 @@ def work():
     pass
 
 
+logging.getLogger("collecting").addFilter(lambda _: gc.collect() < 0)
+
+
+def collect_unwatched():
+    """Collect garbage as any allocation may, without the call that the hook would flag."""
+    logging.getLogger("collecting").warning("now")
+
+
 def with_key(value):
     return {"runtime_env": {"env_vars": {"API_KEY": value[::-1]}}}
 
@@ -53,7 +68,7 @@ def cached_part():
 
 class Keeper:
     def __init__(self, finalizes=False):
-        self.calls, self.part, self.task = 0, Part(), ray.remote(work)
+        self.calls, self.part, self.task, self.kind = 0, Part(), ray.remote(work), Cable
         if finalizes:
             weakref.finalize(self.part, int)
 
@@ -65,6 +80,11 @@ class Keeper:
             weakref.finalize(self, int)
         elif how == "del":
             self.part = Link()
+        elif how == "collect":
+            collect_unwatched()
+            self.part = Link()
+        elif how == "swap":
+            self.kind = self.kind()
         elif how == "argument":
             self.part = given
         elif how == "options":
@@ -101,7 +121,8 @@ def test_a_call_that_is_not_due_is_refused(how, pool):
         assert keeper.act() == 6
 
 
-def test_a_collection_of_other_references_to_its_class_does_not_hide_an_instance():
+@pytest.mark.parametrize("how", ["del", "collect", "swap"])
+def test_the_loss_of_other_references_to_its_class_does_not_hide_an_instance(how):
     with SimulatedCluster():
         keeper = rayrdma.replicated(replicas=1)(Keeper).remote()
         cycle = [Link] * 100
@@ -109,8 +130,8 @@ def test_a_collection_of_other_references_to_its_class_does_not_hide_an_instance
         for _ in range(5):
             keeper.act()
         del cycle
-        with pytest.raises(rayrdma.UsageError, match=FAULTS["del"]):
-            keeper.act("del")
+        with pytest.raises(rayrdma.UsageError, match=r"__del__ runs"):
+            keeper.act(how)
 
 
 def test_a_constructor_cannot_register_a_finalizer():
