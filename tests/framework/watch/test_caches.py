@@ -3,10 +3,14 @@
 import os
 import sys
 import types
+from contextlib import suppress
+from unittest.mock import patch
 
 import pytest
+import ray
 
 import rayrdma
+from rayrdma.framework.core.coroutines.machine_bases import BaseLayer
 from rayrdma.framework.watch.known import Known, Origin
 from rayrdma.framework.watch.outside_state import MAX_RESTORED_ITEMS, Contents
 from rayrdma.testing import SimulatedCluster
@@ -22,6 +26,16 @@ _ordered_cache = collections.OrderedDict()
 class Cache:
     def __init__(self):
         self.uses = 0
+
+    def visit(self):
+        self.uses += 1
+
+
+class Lease:
+    seconds = 1
+
+    def __del__(self):  # so no snapshot can hold the frame of a call that has one
+        pass
 
 
 class Settings:
@@ -43,6 +57,8 @@ class InfoWrapper:
 
 STORE, SETTINGS, WRAPPER = Cache(), Settings(), InfoWrapper()
 _stamped_cache, _large_cache = Stamped(), dict.fromkeys(range(30_000), 0)
+LARGE = Cache()
+LARGE.rows = dict(_large_cache)
 cached_rows, cached_keys, cache_position = array.array("q", [0] * 3), [None] * 3, 0
 
 
@@ -58,6 +74,10 @@ def from_array(n):
         cached_keys[cache_position], cached_rows[cache_position] = n, n * n
         cache_position = (cache_position + 1) % 3
     return cached_rows[cached_keys.index(n)]
+
+
+def rows():
+    return cached_rows
 
 
 def count_hit():
@@ -128,8 +148,53 @@ class AsyncVisits(Visits):
     async def waiting(self, n):
         global cache_misses
         cache_misses += 1
-        await asyncio.sleep(0.01)
+        await asyncio.sleep(1)
         return cache_misses
+
+    cached_table = dict(_large_cache)
+
+    def copy_state(self):
+        os.getloadavg()
+
+    async def waiting_large(self, n):
+        count = _large_cache[0] = _large_cache.get(0) + 1
+        await asyncio.sleep(1)
+        return count
+
+    async def waiting_in_array(self, n):
+        rows()[0] += 1
+        await asyncio.sleep(1)
+        return cached_rows[0]
+
+    async def waiting_in_class(self, n):
+        self.cached_table[0] += 1
+        await asyncio.sleep(1)
+        return self.cached_table[0]
+
+    async def waiting_in_method(self, n):
+        LARGE.visit()
+        await asyncio.sleep(1)
+        return LARGE.uses
+
+    async def waiting_beside_large(self, n):
+        global cache_misses
+        cache_misses += 1
+        offset = _large_cache[0]
+        await asyncio.sleep(1)
+        return cache_misses + offset
+
+    async def waiting_with_model(self, n):
+        if "model" not in _large_cache:
+            _large_cache["model"] = "a large model" * 100_000
+        model = _large_cache["model"]
+        await asyncio.sleep(1)
+        return len(model)
+
+    async def waiting_with_lease(self, n):
+        _large_cache[0] = n
+        lease = Lease()
+        await asyncio.sleep(1)
+        return lease.seconds
 """
 FORMS = "number", "nested", "ordered", "instance", "decorated", "attribute", "in_class", "hits", "in_array", "large"
 
@@ -154,6 +219,28 @@ def test_a_trial_leaves_a_cache_as_it_was(kind, method, monkeypatch):
     with SimulatedCluster():
         actor = rayrdma.replicated(replicas=1)(getattr(load(monkeypatch), kind)).remote()
         assert [getattr(actor, method)(n) for n in range(1, 10)] == [*range(1, 10)]
+
+
+@pytest.mark.parametrize("form", ["", "_large", "_in_array", "_in_class", "_in_method", "_beside_large"])
+def test_so_does_the_check_of_a_snapshot_with_a_waiting_call(form, monkeypatch):
+    with SimulatedCluster():
+        actor = rayrdma.replicated(replicas=1)(load(monkeypatch).AsyncVisits).remote()
+        for n in 1, 2, 3:
+            call = getattr(actor, f"waiting{form}").remote(n)
+            actor.copy_state()
+            assert ray.get(call) == n
+
+
+@pytest.mark.parametrize("method", ["waiting_with_model", "waiting_with_lease"])
+def test_a_large_cache_neither_enters_a_snapshot_nor_blocks_one(method, monkeypatch):
+    with SimulatedCluster(), patch.object(BaseLayer, "_adopt", autospec=True, side_effect=BaseLayer._adopt) as adopt:
+        actor = rayrdma.replicated(replicas=1)(load(monkeypatch).AsyncVisits).remote()
+        call = getattr(actor, method).remote(1)
+        with suppress(rayrdma.UsageError):  # a call that blocks all bases has this one refused
+            actor.copy_state()
+        loop = adopt.call_args.args[1].loop
+        assert (len(loop.roots), loop.has_frames) == (1, False)
+        assert ray.get(call) > 0
 
 
 @pytest.mark.parametrize("is_array", [True, False])
