@@ -21,10 +21,9 @@ from rayrdma.framework.core.state_machine.events import set_hook
 from rayrdma.framework.core.state_machine.execution import Execution
 from rayrdma.framework.determinism.effects import is_auditing
 from rayrdma.framework.watch.garbage import LEAVES_FINALIZER, Garbage
-from rayrdma.framework.watch.hook import CALLERS, ProfileHook
+from rayrdma.framework.watch.hook import ProfileHook
 from rayrdma.framework.watch.known import Origin
 from rayrdma.framework.watch.outside_state import Contents, Place
-from rayrdma.framework.watch.uses import Path, changing_lines
 
 
 class _LeftGarbage(BaseException):
@@ -34,14 +33,14 @@ class _LeftGarbage(BaseException):
 class EffectGuard(ProfileHook):
     """A hook that raises where the leader's would flag the call."""
 
-    has_given_up = spares_caches = _is_freeing = _has_lasting_cache = False
+    has_given_up = _is_freeing = _leaves_caches = False
 
     def __init__(self, execution: Execution) -> None:
         super().__init__(execution)
         self._caches: dict[tuple[int, str], tuple[Place, Any, Contents]] = {}
 
     def _on_cache(self, key: tuple[int, str], place: Place, frame: FrameType) -> None:
-        if key not in self._caches and (self.spares_caches or not self._has_lasting_cache):
+        if key not in self._caches and not self._leaves_caches:
             value = place.read()
             contents = Contents(value, Origin.USER, self._verdicts.known, with_caches=True)
             if contents.can_be_restored():
@@ -51,43 +50,9 @@ class EffectGuard(ProfileHook):
 
     def _on_lasting_cache(self, frame: FrameType) -> None:
         """Handle the start of a function that names a cache whose changes could not be undone."""
-        if not self.spares_caches:
-            # Restore all or nothing. An old index into an array with new rows would return the values of other keys.
-            self._caches.clear()
-        elif not self._has_lasting_cache:
-            # Any function may get hold of it from now on. One that only finds a model there must not be stopped.
-            self._frames.on_call.append(lambda each: self._follow_changes(each, each))
-            for each in CALLERS.method_frames(frame):
-                self._follow_changes(each, frame)
-        self._has_lasting_cache = True
-
-    def _follow_changes(self, frame: FrameType, innermost: FrameType) -> None:
-        """Give up before a function of the user may change anything outside the actor."""
-
-        def on_line(frame: FrameType) -> bool:
-            if frame.f_lineno in lines:
-                self._give_up(frame)
-            return False
-
-        lines = self._changing_lines(frame) if self._is_users(frame) and self._is_for_method(frame) else set()
-        # A caller is in the middle of a line, as in ``rows()[0] += 1``.
-        if lines and (frame.f_lineno in lines or not self._frames.add_line_handler(frame, on_line)):
-            self._give_up(innermost)
-
-    def _changing_lines(self, frame: FrameType) -> set[int | None]:
-        code = frame.f_code
-        name = code.co_varnames[0] if code.co_argcount else ""
-        kind = type(frame.f_locals.get(name))
-        has_own_instance = code.co_name == "__init__" or issubclass(kind, self._verdicts.cls)
-
-        def is_own(path: Path) -> bool:
-            return has_own_instance and path[0] == name and not (path[1:] and hasattr(kind, path[1]))
-
-        return {line for path, lines in changing_lines(code) if not is_own(path) for line in lines}
-
-    def _give_up(self, frame: FrameType) -> None:
-        self.has_given_up = True
-        self._stop("uses a cache that cannot be restored", frame)
+        # Restore all or nothing. An old index into an array with new rows would return the values of other keys.
+        self._leaves_caches = True
+        self._caches.clear()
 
     def end(self) -> None:
         """Stop watching, and give the user's caches back what they held before the guarded code reached them."""
@@ -175,7 +140,8 @@ class TrialGuard(EffectGuard):
     _counts_finalizers = False  # the leader has done that, and further references to the classes would mislead it
 
     def _on_lasting_cache(self, frame: FrameType) -> None:
-        self._give_up(frame)
+        self.has_given_up = True
+        self._stop("uses a cache that cannot be restored", frame)
 
     def _on_unseen(self, what: str, lines: frozenset[int], frame: FrameType) -> None:
         self._execution.effect = ""  # the leader's hook stops looking after the first

@@ -84,7 +84,6 @@ class Uses:
         returned: the paths of its results, other than its parameters.
         statements: for `holdings`.
         counters: the `targets` that it only changes as in ``x += 1``, so that they are almost certainly numbers.
-        lines: those that change each path.
         may_view_tensor: whether it takes ``data`` or ``numpy`` of something other than ``self``.
     """
 
@@ -93,7 +92,6 @@ class Uses:
         self._stack: list[Path] = []
         self._sources: dict[str, set[Path]] = defaultdict(set)  # what is assigned to each local variable
         self._targets: set[Path] = set()
-        self.lines: dict[Path, set[int | None]] = defaultdict(set)
         self.counters: set[Path] = set()
         self._called: set[Path] = set()
         self.returned: set[Path] = set()
@@ -103,7 +101,6 @@ class Uses:
         self.statements = [Statement()]
         self._keys: dict[int, tuple[Path, str]] = {}  # by the id of a path, the constant key of its last lookup
         for previous, step in pairwise([steps[0], *steps]):
-            self._line = _line_of(step)
             self._key = previous.argval if previous.opname in _CONSTANTS and not step.is_jump_target else None
             if previous.opname.startswith(_STATEMENT_ENDS) and _line_of(previous) != _line_of(step):
                 self.statements.append(Statement())
@@ -186,10 +183,6 @@ class Uses:
         own = {NEW, first} if self._code.co_name in ("__init__", "__post_init__") else {NEW}
         return any(path not in own and not (is_actors_method and path[:1] == first) for path in self._targets)
 
-    def _change(self, path: Path) -> None:
-        self._targets.add(path)
-        self.lines[path].add(self._line)
-
     def _pop(self) -> Path:
         return self._stack.pop() if self._stack else _UNKNOWN
 
@@ -219,9 +212,9 @@ class Uses:
             owner = self._pop() if is_attribute else ()
             self.may_view_tensor |= step.argval in ("data", "numpy") and owner not in ((), ("self",))
             if step.argval in CHANGING_FUNCTIONS:
-                self._change(_UNKNOWN)
+                self._targets.add(_UNKNOWN)
             elif is_attribute and step.argval in _CHANGING_METHODS:
-                self._change(owner)
+                self._targets.add(owner)
                 self.statements[-1].places.add((*owner, ITEM))
             stack += [(*owner, step.argval), *[_NULL] * (_effect(step) - (not is_attribute))]
         elif accesses := _LOCAL_ACCESSES.findall(name):  # from Python 3.13 on, an instruction may have two
@@ -244,10 +237,10 @@ class Uses:
             if step.argval in self._code.co_cellvars:
                 self._sources[step.argval].add(_UNKNOWN)
             else:
-                self._change(_UNKNOWN)
+                self._targets.add(_UNKNOWN)
         elif name in ("STORE_ATTR", "STORE_SUBSCR", "STORE_SLICE", "DELETE_ATTR", "DELETE_SUBSCR"):
             self._release({"ATTR": 0, "SUBSCR": 1, "SLICE": 2}[name.partition("_")[2]])
-            self._change(target := self._pop())
+            self._targets.add(target := self._pop())
             if name.startswith("STORE_"):
                 value = self._pop()
                 self._keep(place := (*target, step.argval if name == "STORE_ATTR" else ITEM), value)
@@ -256,7 +249,7 @@ class Uses:
         elif name == "BINARY_OP" and step.argrepr.endswith("="):  # ``+=`` changes a list or an array in place
             self._release(1)
             is_counter = type(self._key) is int and step.argrepr in ("+=", "-=")
-            (self.counters.add if is_counter else self._change)(self._pop())
+            (self.counters if is_counter else self._targets).add(self._pop())
             self._stack.append(NEW)  # it only goes back to where it came from, so it creates no alias
         else:
             return False
@@ -301,7 +294,7 @@ class Uses:
         is_named = (function[:-1] in ((), ("self",)) and function != _UNKNOWN) or function[-1] == "copy"
         result = (function[-1] + RESULT,) if is_named else _UNKNOWN
         if function[1:] and _IN_PLACE.fullmatch(function[-1]):
-            self._change(function[:-1])
+            self._targets.add(function[:-1])
         if arguments and function[1:] and function[-1] in _KEEPING_METHODS:
             self._keep((*function[:-1], ITEM), arguments[-1])
         if arguments and function[-1] in CHANGING_FUNCTIONS:
@@ -313,7 +306,7 @@ class Uses:
         elif function == ("getattr",) and arguments:
             result = (_COMPUTED, *arguments[0])
         elif function[1:] and function[-1] == "at" and arguments:  # NumPy's, whereas that of pandas is not called
-            self._change(arguments[0])
+            self._targets.add(arguments[0])
         elif function[1:] and function[-1] in _ITEM_METHODS:
             result = (*function[:-1], ITEM)
         elif function[1:] and function[-1] in ("items", "values", "keys"):
@@ -353,13 +346,6 @@ def changed_parameters(code: CodeType) -> list[str]:
     """Return the parameters of a function whose values it may change itself."""
     uses = uses_of(code)
     return [name for name in code.co_varnames[: code.co_argcount + code.co_kwonlyargcount] if uses.changes(name)]
-
-
-@lru_cache(maxsize=4096)
-def changing_lines(code: CodeType) -> list[tuple[Path, set[int | None]]]:
-    """Return each value that a function may change and has not created, with the lines that change it."""
-    uses = uses_of(code)
-    return [(each, lines) for path, lines in uses.lines.items() for each in uses.origins(path) if each != NEW]
 
 
 def names_in(step: dis.Instruction) -> tuple[str, ...]:

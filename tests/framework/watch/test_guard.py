@@ -14,6 +14,8 @@ import rayrdma
 from rayrdma.framework.core.consensus.interface import READ_MOMENT
 from rayrdma.framework.core.coroutines.event_loop.tasks import Discarded
 from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
+from rayrdma.framework.core.state_machine.execution import Execution
+from rayrdma.framework.core.state_machine.interruption import find_interruption
 from rayrdma.framework.watch.guard import EffectGuard
 from rayrdma.testing import SimulatedCluster
 
@@ -138,3 +140,17 @@ def test_a_copy_that_is_discarded_inside_a_hook_has_no_effect():
     sys.setprofile(collect_garbage)
     Allocating().allocate()
     assert (discards, vars(machine.value)) == ([1], {})
+
+
+def test_an_error_that_follows_the_stop_is_not_taken_for_a_signal():
+    def method():
+        try:
+            os.getloadavg()
+        except BaseException as stop:
+            raise RuntimeError("no load") from stop
+
+    try:
+        EffectGuard(Execution()).run(Allocating, method, (), {})
+    except RuntimeError as error:
+        verdict = find_interruption(error)
+    assert verdict is None

@@ -180,15 +180,8 @@ class BaseLayer(CommandLayer):
         Raises:
             UsageError: the state cannot be pickled, or a base would drop a part of the instance.
         """
-        found = self._find_whole_base(may_use_frames, spares_caches=True)
-        if may_use_frames and self._has_spared_cache and not isinstance(found, Image):
-            self._differing = ()  # it is better to fill a cache once more than to evict a call
-            return self._find_whole_base(may_use_frames, spares_caches=False)
-        return found
-
-    def _find_whole_base(self, may_use_frames: bool, spares_caches: bool) -> Image | list[Task]:
         with collecting_losses() as losses:
-            found = self._search_base(may_use_frames, spares_caches)
+            found = self._search_base(may_use_frames)
         if losses:  # no task is to blame for those of the instance
             checked_pickle(self.value, self.pickled_state, load_aside)
         for kind, message in losses.items():
@@ -206,13 +199,13 @@ class BaseLayer(CommandLayer):
                 return [*obstacles]
         return found
 
-    def _search_base(self, may_use_frames: bool, spares_caches: bool) -> Image | list[Task]:
+    def _search_base(self, may_use_frames: bool) -> Image | list[Task]:
         assert self.scheduler is not None
         may_use_frames = may_use_frames and layout.is_supported()
         if may_use_frames and still_differs(self._differing, self.scheduler.loop):
             with suppress(Exception):  # the search below finds the cause
                 return self._capture_frames()
-        found = self._find_ordinary_base(spares_caches)
+        found = self._find_ordinary_base()
         if isinstance(found, Image) or not may_use_frames:
             return found
         with suppress(Exception):  # the search below finds the cause
@@ -229,7 +222,7 @@ class BaseLayer(CommandLayer):
         load_aside(state)  # a base that does not load would stop every follower and every restore
         return Image(record_frames(self.scheduler), state, self.outbox.snapshot())
 
-    def _find_ordinary_base(self, spares_caches: bool) -> Image | list[Task]:
+    def _find_ordinary_base(self) -> Image | list[Task]:
         scheduler = self.scheduler
         assert scheduler is not None
         if scheduler.loop.is_idle:
@@ -241,9 +234,7 @@ class BaseLayer(CommandLayer):
             check_copyable(self.value)
             return [task for task in roots if not can_restart(self.value, task)] or roots
         undoes_changes = self._base is not None and self._base.loop.undoes_changes
-        self._has_spared_cache = False
-        restore = partial(self._restored_copy, spares_caches=spares_caches)
-        found = validate(base, self.value, scheduler, restore, undoes_changes)
+        found = validate(base, self.value, scheduler, self._restored_copy, undoes_changes)
         self._differing = () if isinstance(found, Image) else found.differing
         return found if isinstance(found, Image) else found.roots
 
@@ -263,13 +254,12 @@ class BaseLayer(CommandLayer):
             raise UsageError(f"the arguments of a background task cannot be pickled: {error}") from error
 
     @contextmanager
-    def _restored_copy(self, base: Image, spares_caches: bool) -> Iterator[tuple[Any, ReplicatedLoop]]:
+    def _restored_copy(self, base: Image) -> Iterator[tuple[Any, ReplicatedLoop]]:
         copy = self.blank_copy()
         # A task that would repeat an effect ends, so that its frames are copied.
-        with copy.execution.guarding(Execution.new_guard, spares_caches), closing(copy):
+        with copy.execution.guarding(Execution.new_guard), closing(copy):
             copy.install(base)
             assert copy.scheduler is not None
-            self._has_spared_cache |= copy.execution.guard is not None and copy.execution.guard.has_given_up
             yield copy.value, copy.scheduler.loop
 
     # Installing a base

@@ -79,7 +79,6 @@ class CommandLayer(ActorMachine):
         self.tail, self._base, self._blockers = Tail(), None, None
         self.obstacles: dict[Task, str] = {}
         self._differing: Sequence[tuple[int, int]] = ()  # from the last `Rejection`
-        self._has_spared_cache = False  # whether the check that has led to it has stopped before a change of a cache
         self.scheduler = self._run_on_loop = None
         cls: type = type(value)
         has_calls = record is not None and (record.table.last_ticket or record.roots)

@@ -163,8 +163,7 @@ class UpgradeLayer(BaseLayer):
     def _try_running_again(self, scheduler: Scheduler, arguments: bytes, moment: Moment) -> int | bytes:
         try:
             origins = [family[0] for family in scheduler.roots().values() if isinstance(family[0].origin, Origin)]
-            # The upgrade will run the roots again anyway, and all replicas must reach the same verdict.
-            found = self._find_ordinary_base(spares_caches=False) if scheduler.loop.tasks else []
+            found = self._find_ordinary_base() if scheduler.loop.tasks else []
             blockers = [] if isinstance(found, Image) else found
             for task in blockers or [task for task in origins if task.origin.has_nested_function]:  # type: ignore[union-attr]
                 raise _not_upgraded(scheduler.name(task))
@@ -242,7 +241,7 @@ class UpgradeLayer(BaseLayer):
         changed = self._capture([family[0] for family in self.scheduler.roots().values()])
         given_up = undo_changes(self.value, load_state(state, cls))
         # A variable that is derived from a change, such as a new ticket number, differs if the roots run once more.
-        with self._restored_copy(changed, spares_caches=False) as (copy, copys_loop):
+        with self._restored_copy(changed) as (copy, copys_loop):
             undo_changes(copy, load_state(state, cls))
             differing = fingerprint(self.value, loop).differing_tasks(fingerprint(copy, copys_loop))
         return differing | tasks_holding(given_up, self.value, loop)

@@ -104,11 +104,9 @@ class Guard(Watch, Protocol):
 
     Attributes:
         has_given_up: whether it has stopped the code only to protect a cache.
-        spares_caches: whether it does so before a change of a cache that `end` could not undo.
     """
 
     has_given_up: bool
-    spares_caches: bool
 
     def end(self) -> None:
         """Stop watching, and give the user's caches back what they held before the guarded code reached them."""
@@ -222,11 +220,9 @@ class Execution:
         self.guard = Execution.new_guard and Execution.new_guard(self)
 
     @contextmanager
-    def guarding(self, new_guard: Callable[[Execution], Guard] | None, spares_caches: bool = True) -> Iterator[None]:
+    def guarding(self, new_guard: Callable[[Execution], Guard] | None) -> Iterator[None]:
         """Guard a copy during the ``with`` block, so that it leaves no trace outside itself, not even in a cache."""
         guard = self.guard = new_guard and new_guard(self)
-        if guard is not None:
-            guard.spares_caches = spares_caches
         try:
             yield
         finally:

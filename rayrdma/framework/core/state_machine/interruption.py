@@ -16,19 +16,19 @@ from rayrdma.framework.core.state_machine.step_inputs import InputMissing
 
 def find_interruption(error: BaseException) -> BaseException | None:
     """Return the interruption that an exception is or was converted from, or None. It must still be being handled."""
-    if isinstance(error, Discarded):  # a guard has stopped a copy
-        return None
     # A method that runs an event loop may raise CancelledError itself.
-    if not isinstance(error, Exception | InputMissing) and type(error).__module__ != "asyncio.exceptions":
+    if not isinstance(error, Exception | InputMissing | Discarded) and type(error).__module__ != "asyncio.exceptions":
         return error
     running = {frame for frame, _ in walk_stack(sys._getframe())}
-    while not _is_from_signal_handler(error):
+    while not isinstance(error, Discarded):  # a guard has stopped a copy, whose code may then raise anything
+        if _is_from_signal_handler(error):
+            return error
         earlier = error.__context__
         # An exception that a running function has caught is only the context in which the caller made its call.
         if earlier is None or earlier.__traceback__ is None or earlier.__traceback__.tb_frame in running:
             return None
         error = earlier
-    return error
+    return None
 
 
 def _is_from_signal_handler(error: BaseException) -> bool:

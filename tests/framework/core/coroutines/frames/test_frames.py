@@ -54,9 +54,7 @@ def play(cls, seed, restores):
 
 @pytest.fixture
 def frames_only(monkeypatch):
-    monkeypatch.setattr(
-        CoroutineMachine, "_find_ordinary_base", lambda self, spares_caches: [*self.scheduler.loop.tasks.values()]
-    )
+    monkeypatch.setattr(CoroutineMachine, "_find_ordinary_base", lambda self: [*self.scheduler.loop.tasks.values()])
 
 
 @pytest.mark.parametrize(("cls", "seed"), [*((Desk, n) for n in range(12)), *((cls, 1) for cls in patterns.PATTERNS)])
