@@ -6,6 +6,7 @@ import gc
 import logging
 import tempfile
 import weakref
+from unittest.mock import patch
 
 import pytest
 import ray
@@ -17,6 +18,7 @@ from rayrdma.testing import SimulatedCluster
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*is not copied faithfully")
 SECRET = "top-secret-value"
+_cable_cache = {}
 
 
 class Part:
@@ -85,6 +87,8 @@ class Keeper:
             self.part = Link()
         elif how == "swap":
             self.kind = self.kind()
+        elif how == "cached":
+            _cable_cache[0] = Cable()
         elif how == "argument":
             self.part = given
         elif how == "options":
@@ -132,6 +136,14 @@ def test_the_loss_of_other_references_to_its_class_does_not_hide_an_instance(how
         del cycle
         with pytest.raises(rayrdma.UsageError, match=r"__del__ runs"):
             keeper.act(how)
+
+
+def test_an_object_that_each_call_replaces_in_a_cache_costs_few_searches():
+    with SimulatedCluster(), patch.object(leftovers, "portable_pieces", wraps=leftovers.portable_pieces) as search:
+        keeper = rayrdma.replicated(replicas=1)(Keeper).remote()
+        for _ in range(60):
+            keeper.act("cached")
+    assert search.call_count < 20
 
 
 def test_a_constructor_cannot_register_a_finalizer():
