@@ -48,6 +48,7 @@ REAP_INTERVAL_S = 1.0
 PR_SET_PDEATHSIG, PROT_NONE = 1, 0
 _RESULT_SIZE = struct.Struct("Q")  # precedes the result, and is written last
 _libc = ctypes.CDLL(None)
+_is_child = False
 
 logger = logging.getLogger(__name__)
 
@@ -91,7 +92,7 @@ class ForkedCall:
 
 
 def fork_call(function: Callable[[], bytes], timeout_s: float) -> ForkedCall | None:
-    """Start a function that returns bytes. Return None if this process cannot afford a fork."""
+    """Start a function that returns bytes. Return None if this process cannot afford a fork, or is one."""
     return _fork(function, timeout_s, is_paused=False)
 
 
@@ -102,7 +103,7 @@ def fork_paused_call(function: Callable[[], bytes], timeout_s: float) -> ForkedC
 
 def _fork(function: Callable[[], bytes], timeout_s: float, is_paused: bool) -> ForkedCall | None:
     parent = os.getpid()
-    if free_ram_bytes() < FREE_MEMORY_FACTOR * private_bytes():
+    if _is_child or free_ram_bytes() < FREE_MEMORY_FACTOR * private_bytes():
         return None
     try:
         file = create_memory_file()
@@ -120,7 +121,9 @@ def _fork(function: Callable[[], bytes], timeout_s: float, is_paused: bool) -> F
 
 
 def _run_child(function: Callable[[], bytes], file: int, parent: int, timeout_s: float, is_paused: bool) -> NoReturn:
+    global _is_child
     try:
+        _is_child = True
         os.nice(NICE_INCREMENT)
         _isolate(file, parent, timeout_s)
         if is_paused:

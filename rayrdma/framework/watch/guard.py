@@ -22,8 +22,7 @@ from rayrdma.framework.core.state_machine.execution import Execution
 from rayrdma.framework.determinism.effects import is_auditing
 from rayrdma.framework.watch.garbage import LEAVES_FINALIZER, Garbage
 from rayrdma.framework.watch.hook import ProfileHook
-from rayrdma.framework.watch.known import Origin
-from rayrdma.framework.watch.outside_state import Contents, Place
+from rayrdma.framework.watch.outside_state import Contents, Place, record_cache
 
 
 class _LeftGarbage(BaseException):
@@ -33,34 +32,28 @@ class _LeftGarbage(BaseException):
 class EffectGuard(ProfileHook):
     """A hook that raises where the leader's would flag the call."""
 
-    has_given_up = _is_freeing = _leaves_caches = False
+    _is_freeing = _leaves_caches = False
 
     def __init__(self, execution: Execution) -> None:
         super().__init__(execution)
-        self._caches: dict[tuple[int, str], tuple[Place, Any, Contents]] = {}
+        self._caches: dict[tuple[int, str], tuple[Place, Contents]] = {}
 
     def _on_cache(self, key: tuple[int, str], place: Place, frame: FrameType) -> None:
         if key not in self._caches and not self._leaves_caches:
-            value = place.read()
-            contents = Contents(value, Origin.USER, self._verdicts.known, with_caches=True)
-            if contents.can_be_restored():
-                self._caches[key] = place, value, contents
+            if contents := record_cache(place, self._verdicts.known):
+                self._caches[key] = place, contents
             else:
-                self._on_lasting_cache(frame)
-
-    def _on_lasting_cache(self, frame: FrameType) -> None:
-        """Handle the start of a function that names a cache whose changes could not be undone."""
-        # Restore all or nothing. An old index into an array with new rows would return the values of other keys.
-        self._leaves_caches = True
-        self._caches.clear()
+                # Restore all or nothing. An old index into an array with new rows would return other keys' values.
+                self._leaves_caches = True
+                self._caches.clear()
 
     def end(self) -> None:
         """Stop watching, and give the user's caches back what they held before the guarded code reached them."""
         self._frames.clear()
         while self._caches:  # the latest first, because two variables may lead to one cache
-            place, value, contents = self._caches.popitem()[1]
-            if place.has_changed(value):
-                place.write(value)
+            place, contents = self._caches.popitem()[1]
+            if place.has_changed(contents.value):
+                place.write(contents.value)
             contents.users.has_changed(undoes=True)
 
     def run(self, cls: type, function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
@@ -132,16 +125,9 @@ class EffectGuard(ProfileHook):
 
 
 class TrialGuard(EffectGuard):
-    """A guard that lets a function start although it names something unknown, and stops it only on such a line.
-
-    It gives up before the trial could leave a change in a cache. Only the early warning is lost then (rule G2).
-    """
+    """A guard that lets a function start although it names something unknown, and stops it only on such a line."""
 
     _counts_finalizers = False  # the leader has done that, and further references to the classes would mislead it
-
-    def _on_lasting_cache(self, frame: FrameType) -> None:
-        self.has_given_up = True
-        self._stop("uses a cache that cannot be restored", frame)
 
     def _on_unseen(self, what: str, lines: frozenset[int], frame: FrameType) -> None:
         self._execution.effect = ""  # the leader's hook stops looking after the first

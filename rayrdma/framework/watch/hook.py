@@ -63,6 +63,7 @@ from rayrdma.framework.watch.outside_state import (
     Place,
     is_cache,
     is_plain_value,
+    record_cache,
 )
 from rayrdma.framework.watch.threads import ThreadWatch
 from rayrdma.framework.watch.uses import changed_parameters
@@ -71,7 +72,7 @@ T = TypeVar("T")
 MAX_CLASSES, MAX_FUNCTIONS = 256, 20_000
 """The limits of the caches. A class that is pickled by value gets new functions whenever it is loaded."""
 OWN_WATCHED_FUNCTIONS.update(STAND_INS, INPUTS)
-CALLERS = CallerRule(PER_PROCESS_WORK)
+_CALLERS = CallerRule(PER_PROCESS_WORK)
 _QUIET_TYPES = frozenset({str, bytes, list, dict, tuple, int, float, frozenset})
 """All methods of these are known."""
 _SETTERS = frozenset(
@@ -210,7 +211,7 @@ class ProfileHook(Hook):
         """Record the variables of a function that starts on another thread. Return False if a later start may count."""
         if verdicts.known.origin(frame.f_globals.get("__name__")) is not Origin.USER:
             return True
-        if not CALLERS.is_method_calling(frame):  # an import or a logger has called it
+        if not _CALLERS.is_method_calling(frame):  # an import or a logger has called it
             return False
         with_headroom(self._inspect_again, self._add_variables_in_thread, (verdicts, frame))
         return True
@@ -259,7 +260,7 @@ class ProfileHook(Hook):
             module = caller.f_globals.get("__name__", "")
             if module == run_with_hook.__module__:
                 break
-            if CALLERS.excludes(module):
+            if _CALLERS.excludes(module):
                 self._skip(caller)
                 return True
             caller = caller.f_back
@@ -333,7 +334,7 @@ class ProfileHook(Hook):
             return lambda frame: self._on_unknown(f"calls {replaced}", frame.f_back or frame)
         if code.co_name in CREATE_TASK_DEFINITIONS and package_of(str(module)) == "ray":
             return self._on_task_definition
-        if CALLERS.excludes(module):
+        if _CALLERS.excludes(module):
             return self._skip
         if f"{module}.{code.co_qualname}" in _SETTERS:
             return lambda _: self._record().add_settings()
@@ -424,18 +425,18 @@ class ProfileHook(Hook):
 
     def _is_for_method(self, frame: FrameType) -> bool:
         """Return whether a frame works for the method, and not for a metric or a progress bar that wraps it."""
-        for each in CALLERS.method_frames(frame):
+        for each in _CALLERS.method_frames(frame):
             if package_of(module := str(each.f_globals.get("__name__"))) in OUTPUT_PACKAGES:
                 return False
             if self._verdicts.known.origin(module) is Origin.USER:
                 break
-        return CALLERS.is_method_calling(frame)
+        return _CALLERS.is_method_calling(frame)
 
     def _on_unknown(self, what: str, frame: FrameType) -> None:
         if self._execution.effect or not self._is_for_method(frame):
             return
         # The outermost library is the one that the user has called, and would have to move or vouch for.
-        callers = [str(each.f_globals.get("__name__")) for each in CALLERS.method_frames(frame)]
+        callers = [str(each.f_globals.get("__name__")) for each in _CALLERS.method_frames(frame)]
         libraries = [package_of(each) for each in callers if self._verdicts.known.origin(each) is not Origin.USER]
         self._flag(f"{what} through {libraries[-1]}" if libraries and libraries[-1] not in what else what)
 
@@ -507,7 +508,8 @@ class ProfileHook(Hook):
 
     def _on_cache(self, key: tuple[int, str], place: Place, frame: FrameType) -> None:
         """Handle a variable of the user that is a cache or holds one, before a function can change it."""
-        self._execution.has_used_cache = True
+        name = frame.f_globals.get("__name__"), place.label  # unlike the key, this stays the same in an upgrade
+        self._execution.caches[name] = partial(record_cache, place, self._verdicts.known)
 
     def _log_own_copy(self) -> None:
         """Give all replicas this instance. If only theirs shared a part with a global, a replay would change that."""

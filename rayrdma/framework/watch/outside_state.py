@@ -448,6 +448,12 @@ class Contents:
         return [value for name, value in before.items() if self._compares(name)]
 
 
+def record_cache(place: Place, known: Known) -> Contents | None:
+    """Record a variable that is a cache or holds one. Return None if a change of it could not be undone."""
+    contents = Contents(place.read(), Origin.USER, known, with_caches=True)
+    return contents if contents.can_be_restored() else None
+
+
 class _ClassDict:
     """Shows the attributes of a class to `Containers`."""
 

@@ -3,20 +3,23 @@
 import os
 import sys
 import types
-from contextlib import suppress
-from unittest.mock import patch
+import warnings
 
 import pytest
-import ray
 
 import rayrdma
-from rayrdma.framework.core.coroutines.machine_bases import BaseLayer
+from rayrdma.framework.common import forked_call
+from rayrdma.framework.core.state_machine.execution import Execution
+from rayrdma.framework.watch.guard import EffectGuard
+from rayrdma.framework.watch.hook import ProfileHook
 from rayrdma.framework.watch.known import Known, Origin
+from rayrdma.framework.watch.migration import migrate_without_effects
 from rayrdma.framework.watch.outside_state import MAX_RESTORED_ITEMS, Contents
 from rayrdma.testing import SimulatedCluster
+from tests.framework.core.coroutines.driver import Driven
 
 SOURCE = """
-import array, asyncio, collections, os
+import array, asyncio, collections, os, threading
 
 cache_misses = cache_hits = 0
 _user_cache, _seen_cache, _squares_cache = {}, set(), {}
@@ -29,13 +32,6 @@ class Cache:
 
     def visit(self):
         self.uses += 1
-
-
-class Lease:
-    seconds = 1
-
-    def __del__(self):  # so no snapshot can hold the frame of a call that has one
-        pass
 
 
 class Settings:
@@ -57,7 +53,7 @@ class InfoWrapper:
 
 STORE, SETTINGS, WRAPPER = Cache(), Settings(), InfoWrapper()
 _stamped_cache, _large_cache = Stamped(), dict.fromkeys(range(30_000), 0)
-LARGE = Cache()
+LOCK, LARGE = threading.Lock(), Cache()
 LARGE.rows = dict(_large_cache)
 cached_rows, cached_keys, cache_position = array.array("q", [0] * 3), [None] * 3, 0
 
@@ -74,6 +70,10 @@ def from_array(n):
         cached_keys[cache_position], cached_rows[cache_position] = n, n * n
         cache_position = (cache_position + 1) % 3
     return cached_rows[cached_keys.index(n)]
+
+
+def look_up(n):
+    return _large_cache[n] + n
 
 
 def rows():
@@ -138,6 +138,25 @@ class Visits:
     def squares(self, is_array, numbers):
         return [from_array(n) if is_array else from_subclass(n) for n in numbers]
 
+    def with_lock(self, n):
+        LOCK.acquire()
+        value = look_up(n)
+        LOCK.release()
+        return value
+
+    def retrying(self, n):
+        while True:
+            try:
+                return look_up(n)
+            except BaseException:
+                continue
+
+    @classmethod
+    def migrate(cls, old):
+        new = cls()
+        new.calls = look_up(old["calls"])
+        return new
+
     def report(self, n, file):
         if n in _seen_cache:
             os.write(file, b"a duplicate")
@@ -151,11 +170,6 @@ class AsyncVisits(Visits):
         await asyncio.sleep(1)
         return cache_misses
 
-    cached_table = dict(_large_cache)
-
-    def copy_state(self):
-        os.getloadavg()
-
     async def waiting_large(self, n):
         count = _large_cache[0] = _large_cache.get(0) + 1
         await asyncio.sleep(1)
@@ -165,11 +179,6 @@ class AsyncVisits(Visits):
         rows()[0] += 1
         await asyncio.sleep(1)
         return cached_rows[0]
-
-    async def waiting_in_class(self, n):
-        self.cached_table[0] += 1
-        await asyncio.sleep(1)
-        return self.cached_table[0]
 
     async def waiting_in_method(self, n):
         LARGE.visit()
@@ -183,18 +192,12 @@ class AsyncVisits(Visits):
         await asyncio.sleep(1)
         return cache_misses + offset
 
-    async def waiting_with_model(self, n):
-        if "model" not in _large_cache:
-            _large_cache["model"] = "a large model" * 100_000
-        model = _large_cache["model"]
-        await asyncio.sleep(1)
-        return len(model)
-
-    async def waiting_with_lease(self, n):
-        _large_cache[0] = n
-        lease = Lease()
-        await asyncio.sleep(1)
-        return lease.seconds
+    async def waiting_to_clean_up(self, n):
+        try:
+            await asyncio.sleep(1)
+        finally:
+            _large_cache[0] += 1
+        return _large_cache[0]
 """
 FORMS = "number", "nested", "ordered", "instance", "decorated", "attribute", "in_class", "hits", "in_array", "large"
 
@@ -221,26 +224,33 @@ def test_a_trial_leaves_a_cache_as_it_was(kind, method, monkeypatch):
         assert [getattr(actor, method)(n) for n in range(1, 10)] == [*range(1, 10)]
 
 
-@pytest.mark.parametrize("form", ["", "_large", "_in_array", "_in_class", "_in_method", "_beside_large"])
-def test_so_does_the_check_of_a_snapshot_with_a_waiting_call(form, monkeypatch):
+@pytest.mark.parametrize("form", ["", "_large", "_in_array", "_in_method", "_beside_large", "_to_clean_up"])
+def test_so_does_the_check_of_a_base_with_a_waiting_call(form, monkeypatch):
+    """A simulated fork runs in its parent, so this needs a real one."""
+    monkeypatch.setattr(forked_call, "_reap_later", lambda _: None)  # its thread would outlive the test
+    monkeypatch.setattr(Execution, "new_guard", EffectGuard)
+    actor = Driven(load(monkeypatch).AsyncVisits)
+    actor.machine.fork = lambda function, _: forked_call.fork_call(function, 30)
+    watch = actor.machine.execution.watch = ProfileHook(actor.machine.execution)
+    for n in 1, 2, 3:
+        ticket = actor.start(f"waiting{form}", n)
+        assert not watch.undo_changes()
+        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # pytest has threads
+            assert not actor.blockers()
+        actor.sleep(2)
+        assert (actor.result(ticket), watch.undo_changes()) == (n, "")
+
+
+@pytest.mark.parametrize("method", ["with_lock", "retrying"])
+def test_no_copy_is_stopped_for_a_cache(method, monkeypatch):
     with SimulatedCluster():
-        actor = rayrdma.replicated(replicas=1)(load(monkeypatch).AsyncVisits).remote()
-        for n in 1, 2, 3:
-            call = getattr(actor, f"waiting{form}").remote(n)
-            actor.copy_state()
-            assert ray.get(call) == n
+        actor = rayrdma.replicated(load(monkeypatch).Visits).remote()
+        assert [getattr(actor, method)(n) for n in range(1, 5)] == [1, 2, 3, 4]
 
 
-@pytest.mark.parametrize("method", ["waiting_with_model", "waiting_with_lease"])
-def test_a_large_cache_neither_enters_a_snapshot_nor_blocks_one(method, monkeypatch):
-    with SimulatedCluster(), patch.object(BaseLayer, "_adopt", autospec=True, side_effect=BaseLayer._adopt) as adopt:
-        actor = rayrdma.replicated(replicas=1)(load(monkeypatch).AsyncVisits).remote()
-        call = getattr(actor, method).remote(1)
-        with suppress(rayrdma.UsageError):  # a call that blocks all bases has this one refused
-            actor.copy_state()
-        loop = adopt.call_args.args[1].loop
-        assert (len(loop.roots), loop.has_frames) == (1, False)
-        assert ray.get(call) > 0
+def test_a_migration_may_use_a_large_cache(monkeypatch):
+    module = load(monkeypatch)
+    assert migrate_without_effects(module.Visits, {"calls": 7}).calls == 7
 
 
 @pytest.mark.parametrize("is_array", [True, False])

@@ -75,7 +75,6 @@ mails_once = test_refused_messages.test_only_the_message_at_fault_fails_and_none
 collects_once = test_callbacks.test_an_async_generator_in_a_cycle_is_cleaned_up_once_if_the_followers_collect_it_first
 undoes_stock = test_holdings.test_so_is_one_of_a_class_attribute_or_a_default
 keeps_a_generator = test_callbacks.test_a_snapshot_of_a_waiting_call_keeps_the_cleanup_of_its_async_generator
-spares_cache = test_caches.test_so_does_the_check_of_a_snapshot_with_a_waiting_call
 finds_instance = test_leftovers.test_the_loss_of_other_references_to_its_class_does_not_hide_an_instance
 SCENARIOS = {
     "replaced_hook": partial(is_refused, "replacing_for_a_while"),
@@ -143,10 +142,8 @@ SCENARIOS = {
     "tried_cache": partial(with_monkeypatch, test_caches.test_a_trial_leaves_a_cache_as_it_was, "Visits", "nested"),
     "nested_cache": partial(with_monkeypatch, test_caches.test_a_trial_leaves_a_cache_as_it_was, "Visits", "instance"),
     "lasting_cache": partial(with_monkeypatch, test_caches.test_a_trial_leaves_a_cache_as_it_was, "Visits", "in_array"),
-    "checked_cache": partial(with_monkeypatch, spares_cache, "_in_method"),
-    "callers_cache": partial(with_monkeypatch, spares_cache, "_in_array"),
-    "blocking_cache": partial(
-        with_monkeypatch, test_caches.test_a_large_cache_neither_enters_a_snapshot_nor_blocks_one, "waiting_with_lease"
+    "checked_cache": partial(
+        with_monkeypatch, test_caches.test_so_does_the_check_of_a_base_with_a_waiting_call, "_large"
     ),
     "hidden_instance": partial(finds_instance, "collect"),
     "swapped_class": partial(finds_instance, "swap"),

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from functools import partial
-from typing import Any, Self
+from pickle import dumps, loads
+from typing import Any, Self, TypeVar, cast
 
 from msgspec import msgpack
 from msgspec.structs import replace
@@ -54,6 +55,8 @@ from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.transports.blobs.pickles import join_pickle
 from rayrdma.transports.blobs.records import encode_record
+
+T = TypeVar("T")
 
 
 class BaseLayer(CommandLayer):
@@ -234,7 +237,7 @@ class BaseLayer(CommandLayer):
             check_copyable(self.value)
             return [task for task in roots if not can_restart(self.value, task)] or roots
         undoes_changes = self._base is not None and self._base.loop.undoes_changes
-        found = validate(base, self.value, scheduler, self._restored_copy, undoes_changes)
+        found = validate(base, self.value, scheduler, self._inspect_copy, undoes_changes)
         self._differing = () if isinstance(found, Image) else found.differing
         return found if isinstance(found, Image) else found.roots
 
@@ -252,6 +255,17 @@ class BaseLayer(CommandLayer):
         except Exception as error:
             check_copyable(self.value)
             raise UsageError(f"the arguments of a background task cannot be pickled: {error}") from error
+
+    def _inspect_copy(self, base: Image, function: Callable[[Any, ReplicatedLoop], T]) -> T:
+        def inspect() -> T:
+            with self._restored_copy(base) as copy:
+                return function(*copy)
+
+        if self.fork is not None and base.loop.roots and self.execution.has_lasting_cache():
+            forked = self.fork(lambda: dumps(inspect()), len(base.state))
+            if forked is not None and (result := forked.result()):
+                return cast("T", loads(result))
+        return inspect()
 
     @contextmanager
     def _restored_copy(self, base: Image) -> Iterator[tuple[Any, ReplicatedLoop]]:

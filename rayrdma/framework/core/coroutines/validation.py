@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import AbstractContextManager
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 from msgspec.structs import replace
 
@@ -21,8 +20,13 @@ from rayrdma.model.errors import UsageError
 
 MAX_SUSPECTED_METHODS = 8
 """Up to this many methods are run again one by one, to find the one whose waiting changes the state."""
-Restore: TypeAlias = Callable[[Image], AbstractContextManager[tuple[Any, ReplicatedLoop]]]
-"""Restores a base for the duration of a ``with`` block, and yields the copy's instance and event loop."""
+T = TypeVar("T")
+
+
+class InspectCopy(Protocol):
+    """Restores a base, and returns what a function makes of the copy's instance and event loop."""
+
+    def __call__(self, base: Image, function: Callable[[Any, ReplicatedLoop], T]) -> T: ...
 
 
 class Rejection(NamedTuple):
@@ -38,7 +42,7 @@ def still_differs(differing: Sequence[tuple[int, int]], loop: ReplicatedLoop) ->
 
 
 def validate(
-    base: Image, value: Any, scheduler: Scheduler, restore: Restore, undoes_changes: bool
+    base: Image, value: Any, scheduler: Scheduler, inspect: InspectCopy, undoes_changes: bool
 ) -> Image | Rejection:
     """Return the variant of a base from which a copy equals the live actor, or else the roots that prevent that.
 
@@ -50,7 +54,7 @@ def validate(
     live, differing = fingerprint(value, scheduler.loop), []
     for undoes in undoes_changes, not undoes_changes:
         candidate = replace(base, loop=replace(base.loop, undoes_changes=undoes))
-        if live.matches(copy := _fingerprint_of(candidate, restore)):
+        if live.matches(copy := _fingerprint_of(candidate, inspect)):
             return candidate
         differing.append(live.differing_tasks(copy))
     if not (families := scheduler.roots().values()):
@@ -58,26 +62,26 @@ def validate(
     numbers, roots = min(differing, key=len), [family[0] for family in families]
     blamed = [family[0] for family in families if any(task.number in numbers for task in family)]
     steps = [(number, scheduler.loop.tasks[number].last_step) for number in numbers]
-    return Rejection(blamed or _changing_the_state(base, value, roots, restore) or roots, steps)
+    return Rejection(blamed or _changing_the_state(base, value, roots, inspect) or roots, steps)
 
 
-def _fingerprint_of(base: Image, restore: Restore) -> Fingerprint:
+def _fingerprint_of(base: Image, inspect: InspectCopy) -> Fingerprint:
     try:
-        with restore(base) as copy:
-            return fingerprint(*copy)
+        return inspect(base, fingerprint)
     except Exception:  # the state does not load, which the snapshot of an idle actor reports by name
         return Fingerprint(None, {})
 
 
-def _changing_the_state(base: Image, value: Any, roots: Sequence[Task], restore: Restore) -> list[Task]:
+def _changing_the_state(base: Image, value: Any, roots: Sequence[Task], inspect: InspectCopy) -> list[Task]:
     """Return the roots whose method, if it is run again, changes the state in a way that cannot be undone."""
     if not 1 < len(labels := [*dict.fromkeys(task.label for task in roots)]) <= MAX_SUSPECTED_METHODS:
         return []
     expected, blamed = digest(value), set()
     for label in labels:
         own = [root if root.label == label else parked(root) for root in base.loop.roots]
-        with restore(replace(base, loop=replace(base.loop, roots=own, undoes_changes=True))) as (copy, _):
-            blamed |= {label} if digest(copy) != expected else set()
+        alone = replace(base, loop=replace(base.loop, roots=own, undoes_changes=True))
+        if inspect(alone, lambda copy, _: digest(copy)) != expected:
+            blamed.add(label)
     return [task for task in roots if task.label in blamed]
 
 

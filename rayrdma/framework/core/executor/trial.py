@@ -39,7 +39,7 @@ def guarding_trial(actor: ActorMachine, copy: ActorMachine) -> AbstractContextMa
 
     A command that has filled a cache may take another branch when it is repeated, or count a hit that never was.
     """
-    may_use_cache = actor.execution.has_used_cache or not actor.execution.is_first  # only a leader watches
+    may_use_cache = actor.execution.caches or not actor.execution.is_first  # only a leader watches
     return copy.execution.guarding(Execution.new_trial_guard if may_use_cache else None)
 
 
@@ -66,8 +66,6 @@ def reproduces(actor: ActorMachine, call: Call, copy: ActorMachine, expected: St
             copy.call(*call)
         finally:
             execution.guard = outer_guard
-        if own.guard is not None and own.guard.has_given_up:
-            return True
         if own.was_stopped or execution.input_difference(call[2].inputs):
             return False
     return state_digest(copy.digest) == expected() or not expected()

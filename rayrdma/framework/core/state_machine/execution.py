@@ -100,13 +100,7 @@ class Watch(Protocol):
 
 
 class Guard(Watch, Protocol):
-    """A watch that stops the user's code before it reaches anything unknown, and sets `Execution.was_stopped`.
-
-    Attributes:
-        has_given_up: whether it has stopped the code only to protect a cache.
-    """
-
-    has_given_up: bool
+    """A watch that stops the user's code before it reaches anything unknown, and sets `Execution.was_stopped`."""
 
     def end(self) -> None:
         """Stop watching, and give the user's caches back what they held before the guarded code reached them."""
@@ -147,7 +141,8 @@ class Execution:
         launcher: starts the calls to Ray; None if this process runs no replica.
         watch: None, unless the leader is executing a user's command.
         guard: watches the replays of a copy that will be discarded; None for any other state machine.
-        has_used_cache: whether a watched call has ever reached one of the user's caches, which rule E8 exempts.
+        caches: the user's caches, which rule E8 exempts, that watched calls have reached. Each has a function that
+            returns None if a guard could not restore it.
         new_guard: creates such a guard; None if this process runs no replica.
         new_trial_guard: creates one that stops no more than the leader's watch would flag; None likewise.
         check_migration: calls ``migrate``, and raises UsageError if that may have an effect; None likewise.
@@ -160,6 +155,7 @@ class Execution:
     __slots__ = (
         "acting_message",
         "blocks_effects",
+        "caches",
         "call_news",
         "clock_ns",
         "cursor",
@@ -169,7 +165,6 @@ class Execution:
         "guard",
         "has_started_calls",
         "has_started_thread",
-        "has_used_cache",
         "is_by_state",
         "is_first",
         "is_muted",
@@ -213,7 +208,14 @@ class Execution:
         self.launcher: Launcher | None = None
         self.watch: Watch | None = None
         self.guard: Guard | None = None
-        self.has_used_cache = False
+        self.caches: dict[object, Callable[[], object]] = {}
+
+    def has_lasting_cache(self) -> bool:
+        """Return whether a copy could leave a change in a cache, such as a large one, unless it runs in a fork.
+
+        A guard must not stop the copy instead, because code without effects may not expect an exception at that place.
+        """
+        return any(record() is None for record in self.caches.values())
 
     def add_guard(self) -> None:
         """Stop the user's code from now on before it reaches anything unknown."""
