@@ -4,11 +4,18 @@ import os
 import sys
 import types
 import warnings
+from unittest.mock import patch
 
 import pytest
 
 import rayrdma
 from rayrdma.framework.common import forked_call
+from rayrdma.framework.core.consensus.entries import MemorySet
+from rayrdma.framework.core.consensus.interface import Moment
+from rayrdma.framework.core.executor.auditor import Host
+from rayrdma.framework.core.executor.factory import create_sessions
+from rayrdma.framework.core.serde.calls import pack, unpack
+from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
 from rayrdma.framework.core.state_machine.execution import Execution
 from rayrdma.framework.watch.guard import EffectGuard
 from rayrdma.framework.watch.hook import ProfileHook
@@ -138,6 +145,18 @@ class Visits:
     def squares(self, is_array, numbers):
         return [from_array(n) if is_array else from_subclass(n) for n in numbers]
 
+    def fill(self):
+        self.todo = {*range(0, 40_000, 71)}
+        self.todo -= {*sorted(self.todo)[:-12]}
+        os.getloadavg()  # so that a restore loads the set, in another order
+
+    def take(self):
+        self.todo.discard(taken := next(iter(self.todo)))
+        return taken
+
+    def left(self):
+        return sorted(self.todo)
+
     def with_lock(self, n):
         LOCK.acquire()
         value = look_up(n)
@@ -170,6 +189,9 @@ class AsyncVisits(Visits):
         await asyncio.sleep(1)
         return cache_misses
 
+    def copy_state(self):
+        os.getloadavg()
+
     async def waiting_large(self, n):
         count = _large_cache[0] = _large_cache.get(0) + 1
         await asyncio.sleep(1)
@@ -199,7 +221,7 @@ class AsyncVisits(Visits):
             _large_cache[0] += 1
         return _large_cache[0]
 """
-FORMS = "number", "nested", "ordered", "instance", "decorated", "attribute", "in_class", "hits", "in_array", "large"
+FORMS = "number", "nested", "ordered", "instance", "decorated", "attribute", "in_class", "hits"
 
 
 def load(monkeypatch):
@@ -214,7 +236,6 @@ def load(monkeypatch):
     [
         *(("Visits", each) for each in FORMS),
         ("AsyncVisits", "number"),
-        ("AsyncVisits", "large"),
         ("AsyncVisits", "waiting"),
     ],
 )
@@ -224,19 +245,35 @@ def test_a_trial_leaves_a_cache_as_it_was(kind, method, monkeypatch):
         assert [getattr(actor, method)(n) for n in range(1, 10)] == [*range(1, 10)]
 
 
+def real_fork(function, timeout_s=30):
+    """A simulated fork runs in its parent, and so does not spare a cache."""
+    # The thread that reaps a child would outlive the test, and pytest has threads of its own.
+    with patch.object(forked_call, "_reap_later"), warnings.catch_warnings(action="ignore"):
+        return forked_call.fork_call(function, timeout_s)
+
+
+@pytest.mark.parametrize("method", ["large", "in_array"])
+def test_so_does_one_that_could_not_restore_it(method, monkeypatch):
+    machine = ActorMachine(load(monkeypatch).Visits())
+    sessions = create_sessions(machine, 9, MemorySet(0, (0,)), 1 << 20, 1 << 20, Host(fork=real_fork))
+    watch = machine.execution.watch = ProfileHook(machine.execution)
+    for n in 1, 2:
+        command = method, pack((n,)), Moment(n, n, key=b"key")
+        savepoint = sessions.savepoint(*sessions.describe(*command[:2]), command, False, True)
+        assert (unpack(sessions.run(command)), watch.undo_changes()) == (n, "")
+        assert savepoint.reproduces(machine.digest)
+
+
 @pytest.mark.parametrize("form", ["", "_large", "_in_array", "_in_method", "_beside_large", "_to_clean_up"])
 def test_so_does_the_check_of_a_base_with_a_waiting_call(form, monkeypatch):
-    """A simulated fork runs in its parent, so this needs a real one."""
-    monkeypatch.setattr(forked_call, "_reap_later", lambda _: None)  # its thread would outlive the test
     monkeypatch.setattr(Execution, "new_guard", EffectGuard)
     actor = Driven(load(monkeypatch).AsyncVisits)
-    actor.machine.fork = lambda function, _: forked_call.fork_call(function, 30)
+    actor.machine.execution.fork = real_fork
     watch = actor.machine.execution.watch = ProfileHook(actor.machine.execution)
     for n in 1, 2, 3:
         ticket = actor.start(f"waiting{form}", n)
         assert not watch.undo_changes()
-        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # pytest has threads
-            assert not actor.blockers()
+        assert not actor.blockers()
         actor.sleep(2)
         assert (actor.result(ticket), watch.undo_changes()) == (n, "")
 
@@ -246,6 +283,19 @@ def test_no_copy_is_stopped_for_a_cache(method, monkeypatch):
     with SimulatedCluster():
         actor = rayrdma.replicated(load(monkeypatch).Visits).remote()
         assert [getattr(actor, method)(n) for n in range(1, 5)] == [1, 2, 3, 4]
+
+
+@pytest.mark.parametrize("options", [{"replicas": 1}, {}])
+def test_a_large_cache_does_not_cost_other_methods_their_trials(options, monkeypatch):
+    with SimulatedCluster() as cluster:
+        actor = rayrdma.replicated(**options)(load(monkeypatch).Visits).options(name="visits").remote()
+        actor.large(1)
+        actor.fill()
+        cluster.advance(100)
+        actor.take()
+        left = actor.left()
+        cluster.restart()
+        assert actor.left() == left
 
 
 def test_a_migration_may_use_a_large_cache(monkeypatch):

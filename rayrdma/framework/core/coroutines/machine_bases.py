@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from functools import partial
-from pickle import dumps, loads
-from typing import Any, Self, TypeVar, cast
+from typing import Any, Self, TypeVar
 
 from msgspec import msgpack
 from msgspec.structs import replace
@@ -261,11 +260,7 @@ class BaseLayer(CommandLayer):
             with self._restored_copy(base) as copy:
                 return function(*copy)
 
-        if self.fork is not None and base.loop.roots and self.execution.has_lasting_cache():
-            forked = self.fork(lambda: dumps(inspect()), len(base.state))
-            if forked is not None and (result := forked.result()):
-                return cast("T", loads(result))
-        return inspect()
+        return self.execution.sparing_caches(inspect)
 
     @contextmanager
     def _restored_copy(self, base: Image) -> Iterator[tuple[Any, ReplicatedLoop]]:

@@ -136,6 +136,7 @@ class Auditor(TryingFollower):
         self._host = host
         self.key = host.key
         self.new_blob = self._execution.new_blob = host.new_blob
+        self._execution.fork = self._fork
         self.initial_state = host.initial_state
         self.copies_in_background = host.fork is not None
         if host.fork_paused is not None:

@@ -390,7 +390,7 @@ class Executor(Auditor):
         is_affordable = attempt.must_try or self._measure_is_cheap(attempt.actors[0])
         if not is_affordable and self._makes_costly_trial(attempt):
             is_affordable = self._takes_trial(attempt.info, attempt.actors, attempt.command)
-        if not is_affordable or self._execution.has_lasting_cache():  # then a follower may try the call, in a fork
+        if not is_affordable:
             return
         is_large = not self.is_below(attempt.actors, COSTLY_CHECK_BYTES)
         attempt.digest = cache(partial(self.digest_or_zero, attempt.actors, False))

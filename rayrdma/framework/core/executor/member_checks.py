@@ -236,13 +236,17 @@ class CheckedMember:
         member = self._member
         if len(self._records) > 1 or pool.participants or member.has_called_others:
             return True  # a copy cannot call other members, so only followers can check this command
-        # Besides the call itself, a trial loads and digests a copy of the state.
-        pool.markers.start_call(before.origin, f"the trial of {command[0]}", pool.deadline(before) + EXECUTE_TIMEOUT_S)
-        try:
+
+        def try_call() -> bool:
             value = load_state(before.state, member.use_modules())
             copy = copy_for_trial(member, value, before.mail, before.atomic)
             with guarding_trial(member, copy):
                 return reproduces(member, command, copy, expected)
+
+        # Besides the call itself, a trial loads and digests a copy of the state.
+        pool.markers.start_call(before.origin, f"the trial of {command[0]}", pool.deadline(before) + EXECUTE_TIMEOUT_S)
+        try:
+            return member.execution.sparing_caches(try_call)
         finally:
             pool.markers.end_call()
 

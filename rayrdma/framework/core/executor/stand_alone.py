@@ -472,7 +472,7 @@ class StandAloneExecutor(Executor):
 
     def reproduces(self, command: Call, before: SavedState | bytes, expected: StateDigester) -> bool:
         assert isinstance(before, SavedState)
-        return self._reproduces(command, before, expected)
+        return self.machine.execution.sparing_caches(partial(self._reproduces, command, before, expected))
 
     def _size_limit(self, method: str, arguments: bytes) -> int:
         """Return the size in bytes to which a command may grow the state."""

@@ -5,15 +5,18 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from enum import Enum, auto
-from typing import Any, ClassVar, Protocol
+from pickle import dumps, loads
+from typing import Any, ClassVar, Protocol, TypeVar, cast
 
 from rayrdma.framework.core.consensus.entries import StepInputs
+from rayrdma.framework.core.consensus.interface import BackgroundCall
 from rayrdma.framework.core.serde.conversion import MigrationCheck
 from rayrdma.framework.core.serde.digest import WorkMeter
 from rayrdma.framework.core.state_machine.outside_calls import CallNews
 from rayrdma.framework.core.state_machine.step_inputs import InputCursor
 from rayrdma.transports.blobs.blob import NewBlob
 
+T = TypeVar("T")
 THREAD_REMEDY = (
     "join the thread, or turn its loop into an async method that awaits asyncio.sleep, and start that with "
     "asyncio.create_task, or call rayrdma.send(self.method, every=seconds) from a method"
@@ -143,6 +146,7 @@ class Execution:
         guard: watches the replays of a copy that will be discarded; None for any other state machine.
         caches: the user's caches, which rule E8 exempts, that watched calls have reached. Each has a function that
             returns None if a guard could not restore it.
+        fork: starts a function on a frozen copy of this process, if it can; None in a copy of the state machine.
         new_guard: creates such a guard; None if this process runs no replica.
         new_trial_guard: creates one that stops no more than the leader's watch would flag; None likewise.
         check_migration: calls ``migrate``, and raises UsageError if that may have an effect; None likewise.
@@ -162,6 +166,7 @@ class Execution:
         "digest_work",
         "effect",
         "failed_messages",
+        "fork",
         "guard",
         "has_started_calls",
         "has_started_thread",
@@ -208,14 +213,19 @@ class Execution:
         self.launcher: Launcher | None = None
         self.watch: Watch | None = None
         self.guard: Guard | None = None
+        self.fork: Callable[[Callable[[], bytes]], BackgroundCall | None] | None = None
         self.caches: dict[object, Callable[[], object]] = {}
 
-    def has_lasting_cache(self) -> bool:
-        """Return whether a copy could leave a change in a cache, such as a large one, unless it runs in a fork.
+    def sparing_caches(self, check: Callable[[], T]) -> T:
+        """Return the result of a check that runs a copy. Use a fork if a guard could not restore all of `caches`.
 
-        A guard must not stop the copy instead, because code without effects may not expect an exception at that place.
+        The guard must not stop the copy instead, because code without effects may not expect an exception there.
         """
-        return any(record() is None for record in self.caches.values())
+        if self.fork is not None and any(record() is None for record in self.caches.values()):
+            forked = self.fork(lambda: dumps(check()))
+            if forked is not None and (result := forked.result()):
+                return cast("T", loads(result))
+        return check()  # without a fork, it is better to fill a cache again than to skip the check
 
     def add_guard(self) -> None:
         """Stop the user's code from now on before it reaches anything unknown."""
