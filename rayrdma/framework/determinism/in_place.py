@@ -71,7 +71,7 @@ def _stand_in(original: Any, call: Callable[..., Any]) -> Any:
         "__call__": staticmethod(call),
         "__class__": property(lambda _: type(original)),
         "__doc__": original.__doc__,
-        "__module__": getattr(original, "__module__", None),
+        "__module__": getattr(original, "__module__", type(original).__module__),  # as for the generator of NumPy 1
         "__getattr__": lambda _, name: getattr(original, name),
         "__eq__": lambda self, other: other is self or other is original,
         "__hash__": lambda _: hash(original),
