@@ -5,18 +5,16 @@ The collector can run at any time, and free unrelated references. Those stay in 
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from functools import partial
 from sys import getrefcount
 from types import CodeType
 from weakref import ref
 
 
-@dataclass(slots=True)
 class _Count:
-    kind: ref[type | CodeType]
-    collected: int = 0
-    before_collection: int = 0
+    def __init__(self, kind: type | CodeType) -> None:
+        self.kind = ref(kind, partial(_counts.pop, id(kind)))
+        self.collected = self.before_collection = 0
 
 
 _counts: dict[int, _Count] = {}  # by id, because the code of a class that is loaded again is equal
@@ -25,7 +23,7 @@ _counts: dict[int, _Count] = {}  # by id, because the code of a class that is lo
 def count_references(kind: type | CodeType) -> int:
     """Return the number of references, plus those that collections have freed since the first call."""
     if (count := _counts.get(id(kind))) is None:
-        count = _counts[id(kind)] = _Count(ref(kind, partial(_counts.pop, id(kind))))
+        count = _counts[id(kind)] = _Count(kind)
     return getrefcount(kind) + count.collected
 
 
