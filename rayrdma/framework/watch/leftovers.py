@@ -59,7 +59,7 @@ class Leftovers:
         self._newest = -1
         self._definitions: list[ref[Any]] = []
         self._new_instance: ref[Any] | None = None
-        self._survivors = 0  # how many of those have outlived their commands
+        self._survivors = 0  # how many new instances have outlived their commands
         # Each instance refers to its class, so this counts them, even those that no Python code has created.
         self._references: dict[type, int] = {}
         self._seen_modules: set[int] = set()

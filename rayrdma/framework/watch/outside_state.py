@@ -41,6 +41,7 @@ from types import (
 from typing import Any, NamedTuple
 
 from rayrdma.framework.core.state_machine.headroom import with_headroom
+from rayrdma.framework.core.state_machine.interruption import find_interruption
 from rayrdma.framework.watch.known import OUTPUT_PACKAGES, Known, Origin, builtin_name
 from rayrdma.framework.watch.summaries import containers_in, inherits, is_tensor, summarizer
 from rayrdma.model.containers import Containers, items_of
@@ -450,7 +451,12 @@ class Contents:
 
 def record_cache(place: Place, known: Known) -> Contents | None:
     """Record a variable that is a cache or holds one. Return None if a change of it could not be undone."""
-    contents = Contents(place.read(), Origin.USER, known, with_caches=True)
+    try:
+        contents = Contents(place.read(), Origin.USER, known, with_caches=True)
+    except Exception as error:  # as from a lazy proxy, or a cache that another thread is changing
+        if find_interruption(error):
+            raise
+        return None
     return contents if contents.can_be_restored() else None
 
 

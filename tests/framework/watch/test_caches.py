@@ -41,6 +41,11 @@ class Cache:
         self.uses += 1
 
 
+class Unbound(dict):
+    def __len__(self):
+        raise RuntimeError("working outside of a request")
+
+
 class Settings:
     def __init__(self):
         self.cached_visits = collections.Counter()
@@ -60,6 +65,7 @@ class InfoWrapper:
 
 STORE, SETTINGS, WRAPPER = Cache(), Settings(), InfoWrapper()
 _stamped_cache, _large_cache = Stamped(), dict.fromkeys(range(30_000), 0)
+_proxy_cache = {"request": Unbound()}
 LOCK, LARGE = threading.Lock(), Cache()
 LARGE.rows = dict(_large_cache)
 cached_rows, cached_keys, cache_position = array.array("q", [0] * 3), [None] * 3, 0
@@ -156,6 +162,9 @@ class Visits:
 
     def left(self):
         return sorted(self.todo)
+
+    def beside_proxy(self, n):
+        return n * len(_proxy_cache)
 
     def with_lock(self, n):
         LOCK.acquire()
@@ -278,7 +287,7 @@ def test_so_does_the_check_of_a_base_with_a_waiting_call(form, monkeypatch):
         assert (actor.result(ticket), watch.undo_changes()) == (n, "")
 
 
-@pytest.mark.parametrize("method", ["with_lock", "retrying"])
+@pytest.mark.parametrize("method", ["with_lock", "retrying", "beside_proxy"])
 def test_no_copy_is_stopped_for_a_cache(method, monkeypatch):
     with SimulatedCluster():
         actor = rayrdma.replicated(load(monkeypatch).Visits).remote()
