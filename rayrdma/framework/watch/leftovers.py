@@ -6,6 +6,7 @@ costs next to nothing. Only if there is one, the state is searched.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from itertools import takewhile
 from types import FrameType, ModuleType
@@ -57,9 +58,7 @@ class Leftovers:
         self._cls, self.garbage = cls, Garbage(cls)
         self._instances: dict[int, Any] = {}  # the actors that the command has called
         self._newest = -1
-        self._definitions: list[ref[Any]] = []
-        self._new_instance: ref[Any] | None = None
-        self._survivors = 0  # how many new instances have outlived their commands
+        self._created: list[Callable[[], object]] = []  # each returns None if its object cannot be in the state
         # Each instance refers to its class, so this counts them, even those that no Python code has created.
         self._references: dict[type, int] = {}
         self._seen_modules: set[int] = set()
@@ -101,34 +100,26 @@ class Leftovers:
     def add_task_definition(self, definition: Any) -> None:
         """Watch a result of one of `CREATE_TASK_DEFINITIONS`."""
         if any(check(definition) for check in (each(type(definition)) for each in TASK_CHECKS) if check):
-            self._definitions.append(ref(definition))
+            self._created.append(ref(definition))
 
     def add_instance(self, instance: Any) -> None:
         """Watch an object that is being set up. The count misses it if it takes the place of its class in the state."""
-        if type(instance) in self._references and not self._has_new_instance():
-            with suppress(TypeError):  # a class with slots may have no weak references
-                self._new_instance = ref(instance)
-
-    def _has_new_instance(self) -> bool:
-        return self._new_instance is not None and self._new_instance() is not None
-
-    def _is_survivor_due(self) -> bool:
-        """Return True for survivors 1, 2, 4 and so on. Each call may replace such an object in a task or a cache."""
-        has_survivor, self._new_instance = self._has_new_instance(), None
-        self._survivors += has_survivor
-        return has_survivor and self._survivors.bit_count() == 1
+        if type(instance) in self._references:
+            if self._created and self._created[-1]() is None:  # a loop may create millions
+                self._created.pop()
+            # An object with slots may have no weak references, and then counts as a survivor.
+            self._created.append(ref(instance) if type(instance).__weakrefoffset__ else object)
 
     def end(self) -> str:
         """End a command. Return what it has left, as the object of "it changes" with the remedy; empty if nothing."""
         instances, self._instances = self._instances, {}
         if newest_finalizer() > self._newest and (owner := cancel_finalizers(self._newest, [*instances.values()])):
             return f"its process with a weakref.finalize of a {owner}, {FINALIZER_ADVICE}"
-        if not (self._definitions or self._references):
+        if not (self._created or self._references):
             return ""
-        definitions, before = self._definitions, [*self._references.values()]
-        self._definitions, counts = [], [*self._count().values()]
-        has_definition = any(each() is not None for each in definitions)
-        if self._is_survivor_due() or has_definition or any(map(int.__gt__, counts, before)):
+        created, before = self._created, [*self._references.values()]
+        self._created, counts = [], [*self._count().values()]
+        if any(each() is not None for each in created) or any(map(int.__gt__, counts, before)):
             with collecting_losses() as losses, suppress(Exception):
                 for instance in instances.values():
                     portable_pieces(instance)

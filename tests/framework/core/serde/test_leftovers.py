@@ -6,7 +6,6 @@ import gc
 import logging
 import tempfile
 import weakref
-from unittest.mock import patch
 
 import pytest
 import ray
@@ -33,6 +32,16 @@ class Link:
 class Cable(Link):
     def __init__(self):
         self.length = 1
+
+
+class Plug:
+    __slots__ = ("pins",)
+
+    def __init__(self):
+        self.pins = 2
+
+    def __del__(self):
+        pass
 
 
 class Connection:
@@ -71,6 +80,7 @@ def cached_part():
 class Keeper:
     def __init__(self, finalizes=False):
         self.calls, self.part, self.task, self.kind = 0, Part(), ray.remote(work), Cable
+        self.slotted = Plug
         if finalizes:
             weakref.finalize(self.part, int)
 
@@ -87,8 +97,13 @@ class Keeper:
             self.part = Link()
         elif how == "swap":
             self.kind = self.kind()
+        elif how == "swap after another":
+            _, self.kind = Cable(), self.kind()
+        elif how == "swap with slots":
+            self.slotted = self.slotted()
         elif how == "cached":
             _cable_cache[0] = Cable()
+            Plug()
         elif how == "argument":
             self.part = given
         elif how == "options":
@@ -138,12 +153,14 @@ def test_the_loss_of_other_references_to_its_class_does_not_hide_an_instance(how
             keeper.act(how)
 
 
-def test_an_object_that_each_call_replaces_in_a_cache_costs_few_searches():
-    with SimulatedCluster(), patch.object(leftovers, "portable_pieces", wraps=leftovers.portable_pieces) as search:
+@pytest.mark.parametrize("how", ["swap", "swap after another", "swap with slots"])
+def test_objects_that_earlier_calls_have_cached_do_not_hide_an_instance(how):
+    with SimulatedCluster():
         keeper = rayrdma.replicated(replicas=1)(Keeper).remote()
-        for _ in range(60):
+        for _ in range(5):
             keeper.act("cached")
-    assert search.call_count < 20
+        with pytest.raises(rayrdma.UsageError, match=r"__del__ runs"):
+            keeper.act(how)
 
 
 def test_a_constructor_cannot_register_a_finalizer():
