@@ -18,12 +18,12 @@ import resource
 import signal
 import struct
 import sys
-import time
 import warnings
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
+from time import sleep
 from typing import NoReturn
 
 from rayrdma.framework.common.memory_file import create_memory_file
@@ -79,7 +79,7 @@ class ForkedCall:
     def wait(self) -> int:
         """Block until the function has ended or timed out, and return what `poll` then does."""
         while (size := self.poll()) is None:
-            time.sleep(WAIT_POLL_S)
+            sleep(WAIT_POLL_S)
         return size
 
     def result(self) -> bytes:

@@ -9,22 +9,21 @@ import os
 import signal
 import subprocess
 import tempfile
-from collections.abc import Callable, Iterator, MutableMapping
+from collections.abc import Iterator, MutableMapping
 from pathlib import Path
 from typing import NoReturn
 
 from rayrdma.framework.common.cpu_wait import run_queue_waits_ns
-from rayrdma.framework.common.forked_call import fork_call, fork_paused_call
 from rayrdma.framework.hosting.replica_actor import release_free_heap
 from rayrdma.framework.node.ray_user import trust_ray_user
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.system.capacity import bytes_available, private_bytes
 from rayrdma.system.process import omega
 from rayrdma.system.process.robust_mutex import RobustMutex
+from rayrdma.testing.world import forks
 from rayrdma.testing.world.blob_locks import BlobLocks
 from rayrdma.testing.world.kernel import Fiber, Kernel, Node, Process
 from rayrdma.testing.world.linker import Linker, NotSimulated
-from rayrdma.testing.world.modules import forked_child
 from rayrdma.testing.world.shared_memory import SharedMemory
 from rayrdma.testing.world.subprocesses import Subprocesses
 from rayrdma.testing.world.volatile_disk import os_error
@@ -32,7 +31,6 @@ from rayrdma.transports.verbs.here import check_usable_for_actors
 
 MEMORY_BYTES = 8 << 30
 CPU_COUNT = 2
-FORKED_CALL_NS = 50_000_000
 _real_exit, _real_getpid = os._exit, os.getpid
 
 
@@ -51,6 +49,7 @@ class Host:
         self._shared_memory.install(linker)
         BlobLocks(kernel).install(linker)
         Subprocesses(kernel).install(linker)
+        forks.install(kernel, linker)
 
         linker.replace(os, "getpid", lambda: kernel.current.process.pid)
         linker.replace(os, "environ", _Environment(kernel))
@@ -79,8 +78,6 @@ class Host:
         linker.replace(gc, "callbacks", [])
         linker.allow(gc, "disable", "enable", "isenabled", "get_referents", "is_tracked")
         linker.allow(gc, "collect", "get_referrers")  # only after a method that may have left a finalizer in a cycle
-        linker.substitute(fork_call, lambda function, timeout_s: _ForkedCall(kernel, function))
-        linker.substitute(fork_paused_call, lambda function, timeout_s: None)  # its function changes the state
         linker.substitute(release_free_heap, lambda: None)
         for module in signal, subprocess, tempfile:
             linker.facade(module)
@@ -159,29 +156,6 @@ class _Environment(MutableMapping[str, str]):
 
 def _no_device() -> str:
     raise EnvironmentProblem("a simulated node has no RDMA device")
-
-
-class _ForkedCall:
-    """A `ForkedCall`. Its function runs at once, but the result becomes available only after `FORKED_CALL_NS`."""
-
-    def __init__(self, kernel: Kernel, function: Callable[[], bytes]) -> None:
-        self._kernel, self._ready_ns = kernel, kernel.now_ns + FORKED_CALL_NS
-        try:
-            with forked_child(kernel.process):
-                self._result = function()
-        except Exception:
-            self._result = b""
-
-    def poll(self) -> int | None:
-        return len(self._result) if self._kernel.now_ns >= self._ready_ns else None
-
-    def wait(self) -> int:
-        self._ready_ns = 0
-        return len(self._result)
-
-    def result(self) -> bytes:
-        self.wait()
-        return self._result
 
 
 class _Mutex:

@@ -24,8 +24,8 @@ LINKED_PACKAGES = (
     *("rayrdma.framework", "rayrdma.system.process", "rayrdma.system.ray_support"),
     *("rayrdma.transports.blobs", "rayrdma.transports.shm"),
 )
-UNLINKED = "rayrdma.framework.ui", "rayrdma.framework.earlier.snapshot_folder"
-"""The prefixes of the modules in those packages that no actor runs."""
+UNLINKED = "rayrdma.framework.ui", "rayrdma.framework.earlier.snapshot_folder", "rayrdma.framework.common.forked_call"
+"""The prefixes of the modules in those packages that no actor runs, or that need the real operating system."""
 LINKED_MODULES = (
     *(f"rayrdma.transports.{name}" for name in ("ownership", "sealed", "service", "tcp", "wire_format")),
     *(f"rayrdma.transports.{name}" for name in ("local_socket", "message_stream", "shared_space")),

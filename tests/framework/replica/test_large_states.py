@@ -18,7 +18,7 @@ from rayrdma.framework.core.executor.stand_alone import StandAloneExecutor
 from rayrdma.framework.replica import protocol
 from rayrdma.framework.spec import limits
 from rayrdma.testing import SimulatedCluster
-from rayrdma.testing.world import host
+from rayrdma.testing.world import forks
 from tests.framework.core.state_machine.test_large_atomic import Ledger
 from tests.simulation.actors import SOURCES
 
@@ -43,8 +43,8 @@ class Large:
 def break_forks(world, failure):
     """Make the replicas' forks fail in the named way, or leave them alone for None."""
     fork = protocol.fork_call
-    forks = {None: fork, "no fork": lambda *_: None, "failed child": lambda _, timeout_s: fork(bytes, timeout_s)}
-    world.linker.patch(protocol, "fork_call", forks[failure])
+    by_failure = {None: fork, "no fork": lambda *_: None, "failed child": lambda _, timeout_s: fork(bytes, timeout_s)}
+    world.linker.patch(protocol, "fork_call", by_failure[failure])
 
 
 class Scene:
@@ -129,7 +129,7 @@ def test_a_varying_result_is_repaired_whether_or_not_the_state_differs(monkeypat
         actor = rayrdma.replicated(**options)(Varying).options(name="large").remote()
         actor.grow([])
         cluster.advance(60)
-        monkeypatch.setattr(host, "FORKED_CALL_NS", 10**9)
+        monkeypatch.setattr(forks, "FORKED_CALL_NS", 10**9)
         actor.pid(keeps=diverges == "before")
         cluster.advance(0.5)
         actor.add(diverges=diverges == "meanwhile")
@@ -172,7 +172,7 @@ def test_a_state_that_a_bulk_load_has_made_large_is_never_copied_in_the_foregrou
 def test_a_small_state_that_is_slow_to_copy_is_never_copied_in_the_foreground(monkeypatch):
     with SimulatedCluster(storage=False) as cluster:
         scene = Scene(cluster, monkeypatch, replicas=1)
-        monkeypatch.setattr(host, "FORKED_CALL_NS", 3_000_000_000)
+        monkeypatch.setattr(forks, "FORKED_CALL_NS", 3_000_000_000)
         assert scene.add(2 * CALLS_PER_DRAFT, ARGUMENT * 3) < 0.2
         cluster.advance(5)
         scene.add(300)
@@ -181,7 +181,7 @@ def test_a_small_state_that_is_slow_to_copy_is_never_copied_in_the_foreground(mo
 
 @pytest.mark.slow
 def test_a_bulk_load_does_not_wait_for_a_draft_that_it_outruns(monkeypatch):
-    monkeypatch.setattr(host, "FORKED_CALL_NS", 400_000_000)
+    monkeypatch.setattr(forks, "FORKED_CALL_NS", 400_000_000)
     monkeypatch.setattr("rayrdma.framework.core.consensus.snapshots.SLOW_COPY_BYTES", BALLAST_BYTES)
     with SimulatedCluster(storage=False) as cluster:
         scene = Scene(cluster, monkeypatch, replicas=1)
@@ -216,7 +216,7 @@ def test_the_first_snapshot_of_a_large_state_needs_no_pause(monkeypatch, origin,
 @pytest.mark.slow
 @pytest.mark.parametrize("storage", [False, True])
 def test_replicas_recover_from_a_snapshot_that_omits_the_initial_state(monkeypatch, storage):
-    monkeypatch.setattr(host, "FORKED_CALL_NS", 10**12)  # no draft replaces that snapshot
+    monkeypatch.setattr(forks, "FORKED_CALL_NS", 10**12)  # no draft replaces that snapshot
     install, bases = ReplicaState.install, []
     monkeypatch.setattr(ReplicaState, "install", lambda *args: bases.append(args[1].base) or install(*args))
     with SimulatedCluster(storage=storage) as cluster:
@@ -251,7 +251,7 @@ def test_another_replica_takes_over_a_snapshot_without_serializing_the_state(mon
 @pytest.mark.parametrize(("replicas", "nodes", "seed"), [(1, 3, 0), (1, 3, 1), (1, 3, 3), (3, 1, 0)])
 def test_small_calls_cause_a_draft_only_long_after_a_slow_one(monkeypatch, replicas, nodes, seed):
     monkeypatch.setattr(limits, "LogShape", lambda **sizes: LogShape(**sizes | {"ring": 64, "chunks": 12}))
-    monkeypatch.setattr(host, "FORKED_CALL_NS", 1_000_000_000)
+    monkeypatch.setattr(forks, "FORKED_CALL_NS", 1_000_000_000)
     with SimulatedCluster(storage=False, nodes=nodes, seed=seed) as cluster:
         scene = Scene(cluster, monkeypatch, replicas=replicas)
 
@@ -300,7 +300,7 @@ def test_a_successor_extends_a_snapshot_that_has_exceeded_its_budget(monkeypatch
     with SimulatedCluster(storage=False) as cluster:
         scene = Scene(cluster, monkeypatch)
         scene.add(CALLS_PER_DRAFT + 400, ARGUMENT)
-        monkeypatch.setattr(host, "FORKED_CALL_NS", 10_000_000_000)
+        monkeypatch.setattr(forks, "FORKED_CALL_NS", 10_000_000_000)
         scene.add(2 * CALLS_PER_DRAFT, ARGUMENT * 2)
         cluster._world.kernel.kill(snapshot_writer(scene))
         scene.add(300)
@@ -310,12 +310,12 @@ def test_a_successor_extends_a_snapshot_that_has_exceeded_its_budget(monkeypatch
 @pytest.mark.slow
 def test_the_status_measures_a_large_state_in_the_background(monkeypatch):
     with SimulatedCluster(storage=False) as cluster:
-        scene, forks, fork = Scene(cluster, monkeypatch), [], StandAloneExecutor.in_background
+        scene, begun, fork = Scene(cluster, monkeypatch), [], StandAloneExecutor.in_background
         scene.add(20, bytes(50_000))
-        monkeypatch.setattr(StandAloneExecutor, "in_background", lambda *args: forks.append(1) or fork(*args))
+        monkeypatch.setattr(StandAloneExecutor, "in_background", lambda *args: begun.append(1) or fork(*args))
         cluster.advance(60)
         assert scene.actor.status().size == pytest.approx(BALLAST_BYTES, rel=0.01)
-        assert forks
+        assert begun
 
 
 @pytest.mark.slow
@@ -448,7 +448,7 @@ def test_a_hung_child_does_not_block_the_ring_for_long(monkeypatch):
     monkeypatch.setattr("rayrdma.framework.core.consensus.state.DRAFT_SPARE_BYTES", 1 << 18)
     with SimulatedCluster(storage=False) as cluster:
         scene = Scene(cluster, monkeypatch, replicas=1)
-        monkeypatch.setattr(host, "FORKED_CALL_NS", 10**12)
+        monkeypatch.setattr(forks, "FORKED_CALL_NS", 10**12)
         assert scene.add(3 * CALLS_PER_DRAFT, ARGUMENT) < 1
         assert scene.events["take"] > 0
 

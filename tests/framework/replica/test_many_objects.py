@@ -8,7 +8,7 @@ import pytest
 
 import rayrdma
 from rayrdma.framework.core.coroutines import validation
-from rayrdma.testing.world import host
+from rayrdma.testing.world import forks
 
 pytestmark = pytest.mark.world
 
@@ -29,9 +29,9 @@ class Rows:
 
 @pytest.mark.slow
 def test_every_snapshot_is_checked_in_a_fork(world):
-    forks, is_forked, fork, fingerprint = [], set(), host._ForkedCall.__init__, validation.fingerprint
-    world.linker.patch(host._ForkedCall, "__init__", lambda *args: forks.append(1) or fork(*args) or forks.clear())
-    world.linker.patch(validation, "fingerprint", lambda *args: is_forked.add(bool(forks)) or fingerprint(*args))
+    active, is_forked, fork, fingerprint = [], set(), forks._ForkedCall.__init__, validation.fingerprint
+    world.linker.patch(forks._ForkedCall, "__init__", lambda *args: active.append(1) or fork(*args) or active.clear())
+    world.linker.patch(validation, "fingerprint", lambda *args: is_forked.add(bool(active)) or fingerprint(*args))
     actor = rayrdma.replicated(Rows).remote()
     actor.start()
     for count in range(1, 2000):

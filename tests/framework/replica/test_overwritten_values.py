@@ -9,7 +9,7 @@ import rayrdma
 from rayrdma.framework.core.consensus import leader, state, succession
 from rayrdma.framework.hosting import health, status_collection
 from rayrdma.testing import SimulatedCluster
-from rayrdma.testing.world import host
+from rayrdma.testing.world import forks
 
 pytestmark = [pytest.mark.world, pytest.mark.slow]
 MB = 1_000_000
@@ -39,7 +39,7 @@ QUICK_AND_SLOW_TO_COPY = pytest.mark.parametrize("ballast_bytes", [0, 3 * MB], i
 @QUICK_AND_SLOW_TO_COPY
 @pytest.mark.parametrize(("keys", "replicas"), [(4, 3), (12, 2)])
 def test_only_a_state_that_is_measured_as_large_loses_a_replica(world, monkeypatch, ballast_bytes, keys, replicas):
-    monkeypatch.setattr(host, "FORKED_CALL_NS", 1_000_000_000)  # calls continue during a measurement
+    monkeypatch.setattr(forks, "FORKED_CALL_NS", 1_000_000_000)  # calls continue during a measurement
     for module in health, status_collection:
         world.linker.patch(module, "LARGE_STATE_BYTES", 10 * MB)
     buffer = rayrdma.replicated(Buffer).remote(ballast_bytes)

@@ -8,7 +8,7 @@ import pytest
 import rayrdma
 from rayrdma.framework.core.executor import stand_alone
 from rayrdma.framework.services import member_move
-from rayrdma.testing.world import host
+from rayrdma.testing.world import forks
 from tests.framework.directory import test_name_races
 from tests.simulation.actors import SOURCES
 
@@ -52,7 +52,7 @@ class Rows:
 
 @pytest.mark.slow
 def test_background_digests_do_not_delay_the_audits_of_a_neighbour(world):
-    world.linker.patch(host, "FORKED_CALL_NS", 500_000_000)
+    world.linker.patch(forks, "FORKED_CALL_NS", 500_000_000)
     slow, neighbour = (rayrdma.replicated(pool="pool")(Rows).remote() for _ in range(2))
     slow.grow(70, 6000)
     neighbour.grow(100, 0)
@@ -72,7 +72,7 @@ def test_background_digests_do_not_delay_the_audits_of_a_neighbour(world):
 @pytest.mark.slow
 @pytest.mark.parametrize("pool", [None, "pool"])
 def test_a_rollback_does_not_take_a_varying_result_for_a_divergence(world, pool):
-    world.linker.patch(host, "FORKED_CALL_NS", 2_000_000_000)
+    world.linker.patch(forks, "FORKED_CALL_NS", 2_000_000_000)
     actor = rayrdma.replicated(atomic=True, pool=pool)(Rows).remote()
     actor.grow(1500, 6000)
     assert actor.add() == 1

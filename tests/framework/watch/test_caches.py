@@ -1,29 +1,18 @@
 """A call that is repeated on a copy leaves no trace in the user's caches, so results equal those of a plain actor."""
 
+import importlib
 import os
 import sys
 import types
-import warnings
-from unittest.mock import patch
 
 import pytest
+import ray
 
 import rayrdma
-from rayrdma.framework.common import forked_call
-from rayrdma.framework.core.consensus.entries import MemorySet
-from rayrdma.framework.core.consensus.interface import Moment
-from rayrdma.framework.core.executor.auditor import Host
-from rayrdma.framework.core.executor.factory import create_sessions
-from rayrdma.framework.core.serde.calls import pack, unpack
-from rayrdma.framework.core.state_machine.actor_machine import ActorMachine
-from rayrdma.framework.core.state_machine.execution import Execution
-from rayrdma.framework.watch.guard import EffectGuard
-from rayrdma.framework.watch.hook import ProfileHook
 from rayrdma.framework.watch.known import Known, Origin
 from rayrdma.framework.watch.migration import migrate_without_effects
 from rayrdma.framework.watch.outside_state import MAX_RESTORED_ITEMS, Contents
 from rayrdma.testing import SimulatedCluster
-from tests.framework.core.coroutines.driver import Driven
 
 SOURCE = """
 import array, asyncio, collections, os, threading
@@ -230,7 +219,7 @@ class AsyncVisits(Visits):
             _large_cache[0] += 1
         return _large_cache[0]
 """
-FORMS = "number", "nested", "ordered", "instance", "decorated", "attribute", "in_class", "hits"
+FORMS = "number", "nested", "ordered", "instance", "decorated", "attribute", "in_class", "hits", "large", "in_array"
 
 
 def load(monkeypatch):
@@ -238,6 +227,14 @@ def load(monkeypatch):
     monkeypatch.setitem(sys.modules, "visits", module := types.ModuleType("visits"))
     exec(compile(SOURCE, "visits.py", "exec"), vars(module))
     return module
+
+
+def import_visits(folder, monkeypatch):
+    """Return a new module with a file, which each replica imports for itself."""
+    (folder / "visits_in_file.py").write_text(SOURCE)
+    monkeypatch.syspath_prepend(folder)
+    monkeypatch.delitem(sys.modules, "visits_in_file", raising=False)
+    return importlib.import_module("visits_in_file")
 
 
 @pytest.mark.parametrize(
@@ -254,37 +251,23 @@ def test_a_trial_leaves_a_cache_as_it_was(kind, method, monkeypatch):
         assert [getattr(actor, method)(n) for n in range(1, 10)] == [*range(1, 10)]
 
 
-def real_fork(function, timeout_s=30):
-    """A simulated fork runs in its parent, and so does not spare a cache."""
-    # The thread that reaps a child would outlive the test, and pytest has threads of its own.
-    with patch.object(forked_call, "_reap_later"), warnings.catch_warnings(action="ignore"):
-        return forked_call.fork_call(function, timeout_s)
-
-
 @pytest.mark.parametrize("method", ["large", "in_array"])
-def test_so_does_one_that_could_not_restore_it(method, monkeypatch):
-    machine = ActorMachine(load(monkeypatch).Visits())
-    sessions = create_sessions(machine, 9, MemorySet(0, (0,)), 1 << 20, 1 << 20, Host(fork=real_fork))
-    watch = machine.execution.watch = ProfileHook(machine.execution)
-    for n in 1, 2:
-        command = method, pack((n,)), Moment(n, n, key=b"key")
-        savepoint = sessions.savepoint(*sessions.describe(*command[:2]), command, False, True)
-        assert (unpack(sessions.run(command)), watch.undo_changes()) == (n, "")
-        assert savepoint.reproduces(machine.digest)
+def test_so_does_that_of_a_pools_member(method, tmp_path, monkeypatch):
+    with SimulatedCluster():
+        actor = (
+            rayrdma.replicated(import_visits(tmp_path, monkeypatch).Visits).options(name="visits", pool="pool").remote()
+        )
+        assert [getattr(actor, method)(n) for n in range(1, 10)] == [*range(1, 10)]
 
 
 @pytest.mark.parametrize("form", ["", "_large", "_in_array", "_in_method", "_beside_large", "_to_clean_up"])
 def test_so_does_the_check_of_a_base_with_a_waiting_call(form, monkeypatch):
-    monkeypatch.setattr(Execution, "new_guard", EffectGuard)
-    actor = Driven(load(monkeypatch).AsyncVisits)
-    actor.machine.execution.fork = real_fork
-    watch = actor.machine.execution.watch = ProfileHook(actor.machine.execution)
-    for n in 1, 2, 3:
-        ticket = actor.start(f"waiting{form}", n)
-        assert not watch.undo_changes()
-        assert not actor.blockers()
-        actor.sleep(2)
-        assert (actor.result(ticket), watch.undo_changes()) == (n, "")
+    with SimulatedCluster():
+        actor = rayrdma.replicated(replicas=1)(load(monkeypatch).AsyncVisits).remote()
+        for n in 1, 2, 3:
+            call = getattr(actor, f"waiting{form}").remote(n)
+            ray.get(actor.copy_state.remote())
+            assert ray.get(call) == n
 
 
 @pytest.mark.parametrize("method", ["with_lock", "retrying", "beside_proxy"])

@@ -1,36 +1,25 @@
 """On real processes, no check leaves a trace in a cache that is too large to be restored."""
 
-import importlib
-import sys
-
 import pytest
 import ray
 
 import rayrdma
-from tests.framework.watch.test_caches import SOURCE
+from tests.framework.watch.test_caches import import_visits
 
 pytestmark = [pytest.mark.live, pytest.mark.slow, pytest.mark.usefixtures("on_ray")]
 
 
-@pytest.fixture
-def visits(tmp_path, monkeypatch):
-    (tmp_path / "visits_on_ray.py").write_text(SOURCE)
-    monkeypatch.syspath_prepend(tmp_path)
-    monkeypatch.delitem(sys.modules, "visits_on_ray", raising=False)
-    return importlib.import_module("visits_on_ray")
-
-
 @pytest.mark.parametrize("options", [{}, {"name": "visits", "pool": "pool"}])
-def test_a_trial_spares_it(visits, options):
-    actor = rayrdma.replicated(visits.Visits).options(**options).remote()
+def test_a_trial_spares_it(options, tmp_path, monkeypatch):
+    actor = rayrdma.replicated(import_visits(tmp_path, monkeypatch).Visits).options(**options).remote()
     try:
         assert [actor.large(n) for n in range(1, 6)] == [1, 2, 3, 4, 5]
     finally:
         actor.stop(delete=True)
 
 
-def test_the_check_of_a_base_spares_it(visits):
-    actor = rayrdma.replicated(visits.AsyncVisits).remote()
+def test_the_check_of_a_base_spares_it(tmp_path, monkeypatch):
+    actor = rayrdma.replicated(import_visits(tmp_path, monkeypatch).AsyncVisits).remote()
     try:
         for n in 1, 2, 3:
             call = actor.waiting_in_array.remote(n)

@@ -141,7 +141,7 @@ SCENARIOS = {
     "cleanup_in_check": test_callbacks.test_a_check_with_another_python_runs_no_cleanup,
     "tried_cache": partial(with_monkeypatch, test_caches.test_a_trial_leaves_a_cache_as_it_was, "Visits", "nested"),
     "nested_cache": partial(with_monkeypatch, test_caches.test_a_trial_leaves_a_cache_as_it_was, "Visits", "instance"),
-    "lasting_cache": partial(with_monkeypatch, test_caches.test_so_does_one_that_could_not_restore_it, "in_array"),
+    "lasting_cache": partial(with_monkeypatch, test_caches.test_a_trial_leaves_a_cache_as_it_was, "Visits", "large"),
     "checked_cache": partial(
         with_monkeypatch, test_caches.test_so_does_the_check_of_a_base_with_a_waiting_call, "_large"
     ),

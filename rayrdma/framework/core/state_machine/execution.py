@@ -109,6 +109,11 @@ class Guard(Watch, Protocol):
         """Stop watching, and give the user's caches back what they held before the guarded code reached them."""
 
 
+def pickle_result(check: Callable[[], object]) -> bytes:
+    """Run a check of `Execution.sparing_caches` in its child. A simulation replaces this function with a real fork."""
+    return dumps(check())
+
+
 class Execution:
     """The record of the call that a state machine is executing. All members of a pool share one.
 
@@ -222,7 +227,7 @@ class Execution:
         The guard must not stop the copy instead, because code without effects may not expect an exception there.
         """
         if self.fork is not None and any(record() is None for record in self.caches.values()):
-            forked = self.fork(lambda: dumps(check()))
+            forked = self.fork(lambda: pickle_result(check))
             if forked is not None and (result := forked.result()):
                 return cast("T", loads(result))
         return check()  # without a fork, it is better to fill a cache again than to skip the check
