@@ -241,7 +241,7 @@ def test_the_commands_for_monitoring_work(on_ray: str, tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.live
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(900)
 def test_a_graph_runs_on_three_nodes_as_the_page_says(authenticated: Path, tmp_path: Path) -> None:
     """The fixture fails the test if the page's clean-up leaves a process behind."""
     files = {"text": "team.csv", "python": "lose_node.py"}

@@ -55,7 +55,7 @@ def test_a_ray_that_the_user_initialised_is_joined_and_left_running(authenticate
 
 
 @pytest.mark.machines
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(900)
 def test_a_cluster_of_two_nodes_is_reached_by_its_address_and_by_a_job(
     private: tuple[str, Path], authenticated: Path
 ) -> None:

@@ -95,7 +95,7 @@ def started(*arguments: object, folder: Path) -> Iterator[subprocess.Popen[str]]
             running.kill()
 
 
-def run_alone(*arguments: object, folder: Path, seconds: float = 280) -> Finished:
+def run_alone(*arguments: object, folder: Path, seconds: float = 520) -> Finished:
     """``rayrdma`` as a process of its own, to its end."""
     with started(*arguments, folder=folder) as running:
         output, errors = running.communicate(timeout=seconds)

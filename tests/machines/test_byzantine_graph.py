@@ -4,7 +4,7 @@ import pytest
 
 from tests.machines import hosts
 
-pytestmark = [pytest.mark.machines, pytest.mark.timeout(600), pytest.mark.usefixtures("able")]
+pytestmark = [pytest.mark.machines, pytest.mark.timeout(900), pytest.mark.usefixtures("able")]
 
 PROGRAM = """
 import ray

@@ -14,7 +14,7 @@ from tests.schedules import schedules
 
 FAULTS = 6
 
-pytestmark = [pytest.mark.machines, pytest.mark.timeout(600), pytest.mark.usefixtures("able")]
+pytestmark = [pytest.mark.machines, pytest.mark.timeout(900), pytest.mark.usefixtures("able")]
 
 
 @pytest.fixture

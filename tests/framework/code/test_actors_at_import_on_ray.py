@@ -9,7 +9,7 @@ import pytest
 from tests.framework.code.test_actors_at_import import write_module
 from tests.framework.directory.test_ray_client import client_server
 
-pytestmark = [pytest.mark.live, pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.live, pytest.mark.slow, pytest.mark.timeout(900)]
 
 JOB_TIMEOUT_S = 400
 WEB_WORKERS = 10

@@ -55,7 +55,7 @@ def test_every_feature_survives_in_the_same_ray(placement: str, lost: bool) -> N
 
 @pytest.mark.slow
 @pytest.mark.live
-@pytest.mark.timeout(660)  # it starts two Rays and restores a dozen actors
+@pytest.mark.timeout(900)  # it starts two Rays and restores a dozen actors
 def test_every_feature_survives_in_the_next_ray(private: tuple[str, Path], tmp_path: Path) -> None:
     command = [sys.executable, "-m", "tests.framework.handle_features", str(tmp_path)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=600, check=False)

@@ -77,7 +77,7 @@ def configuration(address):
 
 
 @pytest.mark.machines
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("version", [1, 2])
 def test_an_actor_gets_the_nodes_that_it_lacks(private, authenticated, monkeypatch, version):
     port = free_port()

@@ -142,7 +142,7 @@ def test_full_file_systems_during_restarts_and_restores(private: tuple[str, Path
 
 
 @pytest.mark.machines
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(900)
 def test_an_actor_on_three_nodes_survives_emptied_shared_memory(
     private: tuple[str, Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

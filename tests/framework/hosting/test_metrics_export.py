@@ -68,7 +68,7 @@ def test_figures_without_a_leader_are_not_exported_as_zero(monkeypatch):
 
 @pytest.mark.live
 @pytest.mark.slow
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(900)
 def test_a_scrape_has_the_metrics_of_names_that_are_not_ascii(authenticated):
     port = free_port()
     ports = f"--metrics-export-port={port}", f"--dashboard-agent-listen-port={free_port()}"

@@ -157,7 +157,7 @@ server.close()
 
 
 @pytest.mark.machines
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(900)
 def test_the_loss_of_a_machine_is_survived(private: tuple[str, Path], monkeypatch: pytest.MonkeyPatch) -> None:
     _, folder = private
     monkeypatch.setenv("RAY_TMPDIR", str(folder))

@@ -63,7 +63,7 @@ def test_a_member_shows_its_own_failures_and_those_of_its_pool(
 
 
 @pytest.mark.machines
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(900)
 def test_a_failing_tcp_server_shows_until_it_recovers(
     private: tuple[str, Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

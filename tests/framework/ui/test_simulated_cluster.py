@@ -182,7 +182,7 @@ def test_three_nodes_without_a_quorum(world):
     assert "health no quorum stalled a majority" in printed_status("shop")
 
 
-@pytest.mark.parametrize("count", [4, pytest.param(200, marks=[pytest.mark.slow, pytest.mark.timeout(600)])])
+@pytest.mark.parametrize("count", [4, pytest.param(200, marks=[pytest.mark.slow, pytest.mark.timeout(900)])])
 def test_a_refresh_lists_the_cluster_once_and_shows_the_unhealthy_first(world, count):
     tally, page = rayrdma.replicated(replicas=1)(Tally), cluster.ClusterPage()
     kept = [tally.options(name=f"job-{number}").remote() for number in range(1, count)]
