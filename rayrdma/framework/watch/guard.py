@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import gc
 import io
+import sys
 from asyncio import _get_running_loop
 from collections.abc import Callable
-from sys import gettrace, settrace
+from functools import partial
 from types import FrameType
 from typing import Any
 
@@ -27,6 +28,12 @@ from rayrdma.framework.watch.outside_state import Contents, Place, record_cache
 
 class _LeftGarbage(BaseException):
     """Replaces the outcome of a function that has let go of objects with a finalizer. Its argument lists them."""
+
+
+def _report_unless_stop(report: Callable[[Any], object], event: sys.UnraisableHookArgs) -> None:
+    """Keep Python from printing that a copy's finalizer was stopped, which would read like a lost effect."""
+    if event.exc_type is not Discarded:
+        report(event)
 
 
 class EffectGuard(ProfileHook):
@@ -111,15 +118,17 @@ class EffectGuard(ProfileHook):
     def _stop(self, what: str, frame: FrameType) -> None:
         self._flag(what)
         self._execution.was_stopped = True
-        tracer, caller = gettrace(), frame.f_back or frame
+        tracer, caller = sys.gettrace(), frame.f_back or frame
+        if getattr(sys.unraisablehook, "func", None) is not _report_unless_stop:
+            sys.unraisablehook = partial(_report_unless_stop, sys.unraisablehook)
 
         def install_again(*_: Any) -> None:
             frame.f_trace = caller.f_trace = None
-            settrace(tracer)
+            sys.settrace(tracer)
             set_hook(self)
 
         # A hook that raises is removed, but a ``finally`` block may follow. A tracer sees the exception before it.
-        settrace(lambda *_: None)
+        sys.settrace(lambda *_: None)
         frame.f_trace = caller.f_trace = install_again
         raise Discarded(what)
 

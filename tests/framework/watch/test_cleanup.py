@@ -15,7 +15,6 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.framework.core.coroutines.event_loop.tasks import Discarded
 from rayrdma.testing import SimulatedCluster
 
 pytestmark = [pytest.mark.world, pytest.mark.versions]
@@ -375,7 +374,6 @@ def test_a_finalizer_of_a_failed_call_is_watched(method):
 
 @pytest.mark.parametrize("method", ["retry", "retry_with_object", "retry_with_finalize", "retry_async"])
 def test_a_finalizer_in_a_reference_cycle_runs_once(method):
-    # Python reports it when the guard of a discarded copy stops a generator's cleanup.
     with patch("sys.unraisablehook", (ignored := []).append), jobs() as (cluster, actor, file):
         for _ in range(3):
             getattr(actor, method)(file, False)
@@ -383,7 +381,7 @@ def test_a_finalizer_in_a_reference_cycle_runs_once(method):
         assert actor.counts() == (0, False, 0)
         gc.collect()
         assert os.fstat(file).st_size == 3
-        assert all(each.exc_type is Discarded for each in ignored)
+        assert not ignored
 
 
 def test_a_generator_that_another_call_holds_is_no_garbage(caplog):

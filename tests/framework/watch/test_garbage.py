@@ -12,7 +12,6 @@ from unittest.mock import patch
 import pytest
 
 import rayrdma
-from rayrdma.framework.core.coroutines.event_loop.tasks import Discarded
 from rayrdma.framework.core.coroutines.variables import MAX_OBJECTS
 from rayrdma.framework.watch.garbage import Garbage
 from rayrdma.testing import SimulatedCluster
@@ -188,7 +187,6 @@ class Reports:
 @contextmanager
 def reports():
     """Yield a cluster, an actor and a file's descriptor. Check that one byte is written to it, whatever follows."""
-    # Python reports it when the guard of a discarded copy stops a generator's cleanup.
     with patch("sys.unraisablehook", (ignored := []).append), tempfile.TemporaryFile() as file:
         with SimulatedCluster() as cluster:
             yield cluster, (actor := rayrdma.replicated(Reports).remote()), file.fileno()
@@ -196,7 +194,7 @@ def reports():
             assert actor.ping() == "pong"
         gc.collect()
         assert os.fstat(file.fileno()).st_size == 1
-        assert all(each.exc_type is Discarded for each in ignored)
+        assert not ignored
 
 
 @pytest.mark.sampled
