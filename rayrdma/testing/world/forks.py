@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
+import re
 import warnings
 from collections.abc import Callable
 from functools import partial
+from typing import cast
 
 from rayrdma.framework.common import forked_call
 from rayrdma.framework.core.state_machine.execution import pickle_result
@@ -15,6 +17,7 @@ from rayrdma.testing.world.modules import forked_child
 
 FORKED_CALL_NS = 50_000_000
 REAL_FORK_TIMEOUT_S = 10.0
+_IGNORE_THREADS = "ignore", re.compile("This process .* is multi-threaded"), DeprecationWarning, None, 0
 
 
 def install(kernel: Kernel, linker: Linker) -> None:
@@ -33,12 +36,14 @@ def install(kernel: Kernel, linker: Linker) -> None:
 def _run_in_real_fork(kernel: Kernel, function: Callable[[], bytes]) -> bytes:
     """Return the result of a function that may change the user's caches; empty if it has failed."""
     was_closed, kernel.closed = kernel.closed, True  # no other fiber may run, above all in the child
+    # The functions that change the filters would make Python repeat each warning that it has shown already.
+    filters = cast("list[object]", warnings.filters)
+    filters.insert(0, _IGNORE_THREADS)
     try:
-        with warnings.catch_warnings():
-            warnings.filterwarnings("ignore", "This process .* is multi-threaded", DeprecationWarning)
-            call = forked_call.fork_call(function, REAL_FORK_TIMEOUT_S)
+        call = forked_call.fork_call(function, REAL_FORK_TIMEOUT_S)
         return b"" if call is None else call.result()
     finally:
+        filters.remove(_IGNORE_THREADS)
         kernel.closed = was_closed
 
 

@@ -4,6 +4,7 @@ import importlib
 import os
 import sys
 import types
+import warnings
 
 import pytest
 import ray
@@ -15,7 +16,7 @@ from rayrdma.framework.watch.outside_state import MAX_RESTORED_ITEMS, Contents
 from rayrdma.testing import SimulatedCluster
 
 SOURCE = """
-import array, asyncio, collections, os, threading
+import array, asyncio, collections, os, threading, warnings
 
 cache_misses = cache_hits = 0
 _user_cache, _seen_cache, _squares_cache = {}, set(), {}
@@ -180,6 +181,16 @@ class Visits:
         _seen_cache.add(n)
 
 
+class LoudVisits(Visits):
+    def __setstate__(self, state):
+        warnings.warn("the format is old", FutureWarning)
+        vars(self).update(state)
+
+    def large(self, n):
+        warnings.warn("careful")
+        return super().large(n)
+
+
 class AsyncVisits(Visits):
     async def waiting(self, n):
         global cache_misses
@@ -249,6 +260,13 @@ def test_a_trial_leaves_a_cache_as_it_was(kind, method, monkeypatch):
     with SimulatedCluster():
         actor = rayrdma.replicated(replicas=1)(getattr(load(monkeypatch), kind)).remote()
         assert [getattr(actor, method)(n) for n in range(1, 10)] == [*range(1, 10)]
+
+
+def test_so_does_one_that_warns_and_it_repeats_no_warning(monkeypatch):
+    with warnings.catch_warnings(record=True, action="default") as shown, SimulatedCluster():
+        actor = rayrdma.replicated(replicas=1)(load(monkeypatch).LoudVisits).remote()
+        assert [actor.large(n) for n in range(1, 10)] == [*range(1, 10)]
+    assert [str(each.message) for each in shown].count("careful") == 1
 
 
 @pytest.mark.parametrize("method", ["large", "in_array"])

@@ -7,6 +7,7 @@ from contextlib import AbstractContextManager, contextmanager
 from enum import Enum, auto
 from pickle import dumps, loads
 from typing import Any, ClassVar, Protocol, TypeVar, cast
+from warnings import catch_warnings
 
 from rayrdma.framework.core.consensus.entries import StepInputs
 from rayrdma.framework.core.consensus.interface import BackgroundCall
@@ -111,7 +112,8 @@ class Guard(Watch, Protocol):
 
 def pickle_result(check: Callable[[], object]) -> bytes:
     """Run a check of `Execution.sparing_caches` in its child. A simulation replaces this function with a real fork."""
-    return dumps(check())
+    with catch_warnings(record=True):  # a child that shows a warning ends, and its parent then runs the check itself
+        return dumps(check())
 
 
 class Execution:
