@@ -7,6 +7,9 @@ Ray does not say where a task runs. Each *attempt* at a call therefore begins by
 in Ray's key-value store, unless that key exists. The driver withdraws an attempt by writing the key first. So when a
 node is lost, the driver knows exactly which attempts ran there, which run elsewhere, and which are still queued.
 
+Ray ends the driver with a failed assertion if a task is cancelled just as its result arrives. A second key therefore
+decides, in the same way, whether an attempt returns or is cancelled.
+
 Threads: one thread owns all state and makes all calls to Ray. Other threads pass it work through a queue.
 """
 
@@ -16,6 +19,7 @@ import contextlib
 import itertools
 import queue
 import secrets
+import sys
 import threading
 import time
 from collections.abc import Callable
@@ -42,6 +46,9 @@ WHOLE_NODE_TIMEOUT_S = 10.0
 """How long calls wait for all CPUs of a node while no other call runs. They then ask for half as many."""
 KV_NAMESPACE = b"rayrdma-tasks"
 WITHDRAWN = b"withdrawn"
+END_SUFFIX = b"/end"
+CANCEL_TIMEOUT_S = 10.0
+"""How long an attempt that must not return waits for its cancellation."""
 
 
 @dataclass(eq=False)
@@ -97,8 +104,8 @@ class RetryingTasks:
         self._thread.join(NODE_POLL_INTERVAL_S)  # it may be waiting for a head that is away
         with contextlib.suppress(RayError):
             # The newest come first, or they would start on the CPUs that the others free.
-            for _, reference in reversed([*self._attempts.values()]):
-                ray.cancel(reference)
+            for key, (_, reference) in reversed([*self._attempts.items()]):
+                _cancel_unless_ending(key, reference)
             _internal_kv_del(self._prefix, del_by_prefix=True, namespace=KV_NAMESPACE)
 
     def _serve(self) -> None:
@@ -141,7 +148,8 @@ class RetryingTasks:
         has_started = True
         with contextlib.suppress(RayError):  # a result must not depend on the head
             has_started = error is None or _node_of(key) is not None
-            _internal_kv_del(key, namespace=KV_NAMESPACE)
+            for each in key, key + END_SUFFIX:
+                _internal_kv_del(each, namespace=KV_NAMESPACE)
         call, _ = self._attempts.pop(key)
         self._last_activity_at = time.monotonic()
         if error is None and not outcome.result():  # it was withdrawn, but an error has prevented its replacement
@@ -199,7 +207,7 @@ class RetryingTasks:
         """Forget an attempt that will have no result, and return its call."""
         call, reference = self._attempts[key]
         with contextlib.suppress(RayError):
-            ray.cancel(reference)
+            _cancel_unless_ending(key, reference)
         del self._attempts[key]
         return call
 
@@ -220,16 +228,31 @@ def _node_of(key: bytes) -> bytes | None:
 
 def _withdraw(key: bytes) -> bool:
     """Keep an attempt from starting. Return False if it has started already."""
-    _internal_kv_put(key, WITHDRAWN, overwrite=False, namespace=KV_NAMESPACE)
-    return _node_of(key) == WITHDRAWN
+    return _write_first(key, WITHDRAWN) == WITHDRAWN
+
+
+def _cancel_unless_ending(key: bytes, reference: ray.ObjectRef) -> None:
+    if _write_first(key + END_SUFFIX, WITHDRAWN) == WITHDRAWN:
+        ray.cancel(reference)
+
+
+def _write_first(key: bytes, value: bytes) -> bytes | None:
+    """Write a key unless it exists, and return its value."""
+    # The write's own result is not enough: if Ray repeats the request, it finds the key of its first try.
+    _internal_kv_put(key, value, overwrite=False, namespace=KV_NAMESPACE)
+    return _node_of(key)
 
 
 def _run(key: bytes, function: Callable[[], Any]) -> bytes:
     """Return the pickled result of a function, unless the attempt was withdrawn. Runs in a Ray worker."""
     node = ray.get_runtime_context().get_node_id().encode()
-    # The write's own result is not enough: if Ray repeats the request, it finds the key of its first try.
-    _internal_kv_put(key, node, overwrite=False, namespace=KV_NAMESPACE)
-    return b"" if _node_of(key) == WITHDRAWN else dump_result(function())
+    try:
+        return b"" if _write_first(key, node) == WITHDRAWN else dump_result(function())
+    finally:
+        with contextlib.suppress(RayError):  # a result must not depend on the head
+            is_cancelled = isinstance(sys.exception(), KeyboardInterrupt)
+            if not is_cancelled and _write_first(key + END_SUFFIX, node) == WITHDRAWN:
+                time.sleep(CANCEL_TIMEOUT_S)
 
 
 _task: Any = ray.remote(max_retries=0)(_run)

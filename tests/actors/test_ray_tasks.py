@@ -3,6 +3,7 @@
 import contextlib
 import queue
 import threading
+import time
 from concurrent.futures import Future
 from types import SimpleNamespace
 
@@ -36,6 +37,9 @@ class MockRay:
             return attempt
 
         return SimpleNamespace(remote=remote)
+
+    def get_runtime_context(self):
+        return SimpleNamespace(get_node_id=lambda: "a")
 
     def cancel(self, attempt):
         attempt.is_cancelled = True
@@ -78,6 +82,21 @@ def test_a_lost_node_repeats_its_own_calls_and_withdraws_the_queued_ones(ray, ta
         attempt.future().set_result(b"result")
     assert [future.result(TIMEOUT_S) for future in futures] == [b"result"] * 3
     assert (tasks.retries, ray.submitted.empty(), hasattr(on_a, "is_cancelled")) == (1, True, False)
+
+
+@pytest.mark.parametrize("function", [int, lambda: 1 / 0])
+def test_no_attempt_is_cancelled_while_it_returns(ray, tasks, monkeypatch, function):
+    """Ray would end the driver."""
+    monkeypatch.setattr(ray_tasks, "time", SimpleNamespace(monotonic=time.monotonic, sleep=(waits := []).append))
+    tasks.submit(function), tasks.submit(function)
+    ending, running = ray.next("a"), ray.next("a")
+    with contextlib.suppress(ZeroDivisionError):
+        ray_tasks._run(ending.key, function)
+    tasks.close()
+    assert (hasattr(ending, "is_cancelled"), running.is_cancelled, waits) == (False, True, [])
+    with contextlib.suppress(ZeroDivisionError):
+        ray_tasks._run(running.key, function)
+    assert waits == [ray_tasks.CANCEL_TIMEOUT_S]
 
 
 def test_a_call_that_exhausts_the_memory_gets_a_whole_node_and_then_fails(ray, tasks):
