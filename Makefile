@@ -65,7 +65,7 @@ test-simulated: $(STAMP)
 	$(SUPERVISED) $(BIN)/python -m pytest -m "not world and $(WITHOUT_RAY)" -n 2 --dist worksteal $(CRASH)
 
 test-live: $(STAMP)
-	$(SUPERVISED) $(BIN)/python -m pytest -m "live and not stock" -n 3 --dist loadfile $(CRASH)
+	$(SUPERVISED) $(BIN)/python -m pytest -m "live and not stock" -n 2 --dist loadfile $(CRASH)
 	$(SUPERVISED) $(BIN)/python -m pytest -m stock
 
 check: $(STAMP) ## check formatting, lint and types

@@ -15,8 +15,8 @@ PHASES = {
     # The simulated world gets processes of its own, because other tests leave real threads behind.
     "world": ("-n", "2", "--dist", "worksteal"),
     "plain": ("-n", "2", "--dist", "worksteal"),
-    # Live tests wait for a part of their time, and run alone because they are sensitive to CPU contention.
-    "live": ("-n", "3", "--dist", "loadfile"),
+    # Live tests are sensitive to CPU contention. With three at a time, they time out on a slow machine with two cores.
+    "live": ("-n", "2", "--dist", "loadfile"),
     "machines": ("-n", "2", "--dist", "loadfile"),
     # The workers of a stock Ray have a low priority, so any other test would starve them.
     "stock": ("-n", "0"),
