@@ -73,10 +73,10 @@ class Cluster:
 def cluster(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
     monkeypatch.setattr(supervisor, "RESTART_DELAY_S", 0.02)
     monkeypatch.setattr(supervisor, "STABLE_AFTER_S", 0.5)
-    request.addfinalizer(pending.clear)  # a trial puts back the interrupt that it has taken from this "cache"
     spec = spec_of(tmp_path, InterruptedShop)
     stored = getattr(request, "param", "") == "stored"
     with ExitStack() as stack:
+        stack.callback(pending.clear)  # a trial puts back the interrupt that it has taken from this "cache"
         yield Cluster(
             stack, begin_epoch(spec, spec.storage) if stored else replace(spec, storage=None, present=spec.code)
         )
