@@ -232,6 +232,7 @@ def _withdraw(key: bytes) -> bool:
 
 
 def _cancel_unless_ending(key: bytes, reference: ray.ObjectRef) -> None:
+    """Cancel an attempt only after winning its second key. That key must stay until this returns; see `_run`."""
     if _write_first(key + END_SUFFIX, WITHDRAWN) == WITHDRAWN:
         ray.cancel(reference)
 
@@ -249,6 +250,7 @@ def _run(key: bytes, function: Callable[[], Any]) -> bytes:
     try:
         return b"" if _write_first(key, node) == WITHDRAWN else dump_result(function())
     finally:
+        # If the driver has won the second key, no result may be on its way before the cancellation interrupts the wait.
         with contextlib.suppress(RayError):  # a result must not depend on the head
             is_cancelled = isinstance(sys.exception(), KeyboardInterrupt)
             if not is_cancelled and _write_first(key + END_SUFFIX, node) == WITHDRAWN:
